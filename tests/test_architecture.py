@@ -135,7 +135,7 @@ def test_imports_form_no_circle() -> None:
 def test_the_clients_modules_form_no_circle_even_for_type_checking():
     graph = grimp.build_graph("tocsin", cache_dir=None)
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
-    assert "tocsin.client" in imports["tocsin._deploy.owners"]
+    assert "tocsin.client" in imports["tocsin._deploy.retiring"]
     graphlib.TopologicalSorter(imports).prepare()
 
 

@@ -83,6 +83,18 @@ def test_an_application_that_a_command_loaded_is_finalized_at_exit(node, tmp_pat
     assert (tmp_path / "notes").read_text() == "flushed at exit"
 
 
+def test_declaring_a_job_loads_nothing_of_a_deploy():
+    program = (
+        "import sys, tocsin\n"
+        "def work(): ...\n"
+        "tocsin.Worker(app='shop', namespace='shop').job('a', cron='0 3 * * *')(work)\n"
+        "print(*sys.modules)"
+    )
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert "tocsin._specs.job_code" in modules
+    assert [name for name in modules if name.startswith("tocsin._deploy")] == []
+
+
 def test_a_node_starts_without_loading_the_client_or_the_worker():
     assert loaded_by("tocsin_node.__main__") & {"tocsin.client", "tocsin.worker"} == set()
 

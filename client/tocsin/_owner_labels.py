@@ -11,6 +11,8 @@ OWNER_LABEL = "tocsin.owner"
 APPLICATION, USER = "application", "user"
 # Marks a job whose file or code leaves its namespace to the team's credential.
 BARE_LABEL = "tocsin.bare-name"
+# Marks a job that was stored with a decorator above `@worker.job`, which no setting would show.
+BYPASSED_LABEL = "tocsin.bypassed-decorator"
 LABELS_MAX = 32  # as in the nodes
 
 

@@ -24,10 +24,11 @@ class SyncReport:
         diff: The changed settings and times, as `tocsin job diff` prints them.
         warnings: Jobs that will not run, options that probably do not have the intended effect,
             and waiting runs or other jobs that the new code cannot take.
-        notes: Jobs that will not run because their definitions say so.
+        notes: Jobs that will not run because their definitions say so, and the handlers of changed
+            jobs that no worker offers yet.
         next_runs: When the created and updated jobs are next due, for up to 50 of them.
-        renames: For each likely rename, a line with its effects and the options that keep the old
-            job. The line for a job that returns to an earlier name has no options.
+        renames: For each likely rename, a line with its effects and the option that keeps the old
+            job. The line for a job that returns to an earlier name has no option.
         losses: What goes with each job in `deleted`, and stays with each in `paused`.
     """
 

@@ -56,7 +56,8 @@ def test_every_sync_names_the_jobs_of_a_renamed_function(client):
     for dry_run in True, False, False:
         (warning,) = declaring(summary)[0].sync(client, dry_run=dry_run).warnings
         assert "7 other jobs" in warning
-        assert 'handler="shop.digest"' in warning
+        assert "declare a function named digest" in warning
+    assert declaring(summary, name="digest")[0].sync(client).warnings == ()
     assert declaring(summary, handler="shop.digest")[0].sync(client).warnings == ()
 
 

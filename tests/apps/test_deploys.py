@@ -194,13 +194,13 @@ async def test_waiting_runs_leave_a_handler_that_only_old_workers_have(cluster, 
     old = Worker()
     old.add_handler("shop.remind", lambda ctx, order_id: None)
     await cluster.serve(old)
-    worker, _ = declaring(with_a_default, name="remind")
+    worker, _ = declaring(with_a_default, name="remind", handler="shop.with_a_default")
     assert worker.sync(client).warnings == ()
     await cluster.advance(1)
     assert client.get_run(run.name).handler == "shop.with_a_default"
 
 
-def test_a_rename_prints_the_options_that_keep_the_job(client):
+def test_a_rename_prints_the_option_that_keeps_the_job(client):
     def purge_carts(): ...
     def send_digest(): ...
     def purge_old_carts(): ...
@@ -221,9 +221,9 @@ def test_a_rename_prints_the_options_that_keep_the_job(client):
     assert f"note: {purge}" in str(report)
     assert purge.startswith("default/purge_old_carts looks like a rename")
     assert "does not inherit its pause" in purge
-    assert purge.endswith('name="default/purge_carts", handler="shop.purge_carts"')
-    assert send.endswith('name="default/send_digest", handler="shop.send_digest"')
-    options = {"every": "1h", "name": "default/purge_carts", "handler": "shop.purge_carts"}
+    assert purge.endswith('with name="purge_carts"')
+    assert send.endswith('with name="send_digest"')
+    options = {"every": "1h", "name": "purge_carts"}
     report = declaring(purge_old_carts, **options)[0].sync(client)
     assert report.unchanged == ("default/purge_carts",)
     assert client.get_job("purge_carts").held

@@ -292,7 +292,7 @@ async def test_a_follower_that_returns_gets_the_triggered_runs_that_it_missed(
 async def test_a_rename_with_waiting_work_is_refused_and_its_advice_keeps_the_job(shop):
     await shop.deploy(refund={})
     await shop.refunds([1], delay="1h")
-    with pytest.raises(SyncError, match=r'1 future timer.*name="shop/refund", handler="refund"'):
+    with pytest.raises(SyncError, match=r'1 future timer.*with name="refund"\.'):
         await shop.deploy(pay_back={})
     assert not await shop.exists("pay_back")
     assert not (await shop.client.get_job("shop/refund")).paused
@@ -391,16 +391,16 @@ async def test_removing_a_scheduled_job_fails_on_warning_only_once(shop):
     await shop.release().sync_async(shop.client, fail_on_warning=True)
 
 
-@pytest.mark.parametrize("step", ["_validate", "_apply"])
+@pytest.mark.parametrize("step", ["validate_all", "_apply"])
 async def test_equal_syncs_at_once_all_succeed(shop, monkeypatch, step):
     """Another sync does all of its work just before this one validates or stores its jobs."""
     real = getattr(sync, step)
 
     async def overtaken(own, other):
-        def after_other(client, *arguments):
+        def after_other(client, *arguments, **options):
             monkeypatch.setattr(sync, step, real)
             shop.release(**other).sync(client)
-            return real(client, *arguments)
+            return real(client, *arguments, **options)
 
         monkeypatch.setattr(sync, step, after_other)
         await shop.deploy(**own)

@@ -50,9 +50,9 @@ def test_a_handler_prefix_selects_runs_as_it_does_jobs(client, job):
 
 def test_a_rename_that_would_leave_keys_with_the_old_job_is_refused(client, job):
     job.using(client, key="k", delay="1d").trigger(1)
-    with pytest.raises(SyncError, match=r'name="default/remind", handler="shop\.remind"'):
+    with pytest.raises(SyncError, match=r'with name="remind"\.'):
         declaring(send_reminder)[0].sync(client)
-    worker, renamed = declaring(send_reminder, name="default/remind", handler="shop.remind")
+    worker, renamed = declaring(send_reminder, name="remind")
     assert worker.sync(client).warnings == ()
     assert renamed.using(client).cancel("k") == 1
 

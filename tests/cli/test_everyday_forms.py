@@ -58,5 +58,5 @@ def test_apply_names_a_queue_without_a_worker_once(site):
     jobs = "- {job: a, handler: work}\n"
     jobs += "".join(f"- {{job: {name}, handler: work, queue: dta}}\n" for name in "bc")
     notes = site("job apply -f -", stdin=jobs).stderr
-    assert notes == "no worker offers handler work on queue dta yet\n"
+    assert notes == "note: no worker offers handler work on queue dta yet\n"
     assert not site("job apply -f -", stdin=jobs).stderr

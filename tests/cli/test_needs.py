@@ -120,4 +120,4 @@ async def test_pruning_warns_about_a_job_of_another_namespace_that_needs_it(team
     team.tocsin("job create other/mail --cron @daily --handler work --needs team/report")
     kept = FILE.partition("---\n")[2]
     result = team.tocsin("job apply -f - --prune --namespace team --dry-run", kept)
-    assert "warning: --prune deletes team/report, but other/mail runs after it" in result.stderr
+    assert "warning: this deploy removes team/report, but other/mail runs after it" in result.stderr

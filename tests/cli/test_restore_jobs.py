@@ -55,7 +55,8 @@ def test_a_prune_that_looks_like_a_rename_is_refused_while_work_waits(site):
     site.client.trigger("alpha/a", at=at(9))
     renamed = "job: alpha/b\nhandler: work\n"
     for command in "apply --yes", "diff":
-        assert "keep the name: job: alpha/a" in site(f"job {command} {PRUNE}", 2, renamed).stderr
+        refusal = site(f"job {command} {PRUNE}", 2, renamed).stderr
+        assert "change the name in the file back to a." in refusal
     site(f"job apply {PRUNE} --yes --force", stdin=renamed)
     assert site.client.get_job("alpha/a").retired
 

@@ -48,7 +48,7 @@ def purge(ctx, order_id: int):
 NEW = OLD.replace("def remind(", "def send_reminder(").replace(
     "def ship(ctx, order_id: int)", 'def ship(ctx, order_id: int, carrier: str = "post")'
 )
-KEEP = 'name="default/remind", handler="shop.remind"'
+KEEP = 'name="remind"'
 TRIGGER = """
 from shop import jobs
 for job in jobs.{}, jobs.ship, jobs.purge:

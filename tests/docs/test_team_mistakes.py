@@ -38,7 +38,8 @@ async def deploy(team, source):
 
 
 async def test_a_job_that_follows_a_new_job_is_not_said_to_need_a_trigger(team):
-    assert sync(team, RENAMED, force=True).notes == ()
+    (note,) = sync(team, RENAMED, force=True).notes
+    assert note == "no worker offers handler billing.charge on queue pay yet"
     alone = edited(RENAMED, "after=[charge], ", "")
     assert sync(team, alone).notes == ("pay/report: from now on it runs only when triggered",)
 
@@ -60,7 +61,7 @@ async def test_a_paused_schedule_is_not_said_to_stop_the_runs_after_a_new_job(te
 )
 async def test_only_a_rename_and_not_its_undo_advises_keeping_the_old_job(team, source, good, bad):
     (rename,) = sync(team, source, force=True).renames
-    assert rename.endswith(f'name="pay/{good}", handler="billing.{good}"')
+    assert rename.endswith(f'with name="{good}"')
     await team.cluster.advance("1m")
     (undo,) = sync(team, GOOD).renames
     assert undo.startswith(f"pay/{good} returns, and looks like the earlier name of pay/{bad}. ")
@@ -174,5 +175,5 @@ async def test_a_dismissal_of_some_times_of_a_gap_does_not_name_them_all(team):
 async def test_a_refused_sync_says_how_to_keep_a_renamed_job(team):
     team.shop.expired.add("globex")
     await team.cluster.advance("1d")
-    with pytest.raises(SyncError, match=r'looks like a rename of pay/bill.*name="pay/bill"'):
+    with pytest.raises(SyncError, match=r'looks like a rename of pay/bill.*name="bill"'):
         sync(team, RENAMED, force=True, fail_on_warning=True)

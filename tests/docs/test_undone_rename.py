@@ -120,6 +120,6 @@ async def test_a_rename_is_refused_for_undone_work_or_the_same_schedule(team, ha
         team.shop.expired.add("globex")
         await team.cluster.advance("1d")
         source = edited(RENAMED, '"0 1 * * *"', '"0 2 * * *"')
-    with pytest.raises(SyncError, match=r'pay/bill would be removed.*name="pay/bill"') as refusal:
+    with pytest.raises(SyncError, match=r'pay/bill would be removed.*name="bill"') as refusal:
         sync(team, source)
     assert "the new job cannot run it" in str(refusal.value)

@@ -103,12 +103,12 @@ async def test_only_the_value_with_the_mistake_is_compared(team, deploy):
 
 
 @pytest.mark.parametrize("keys", ["after: [eu, us]", "args: {dry: False}"])
-async def test_only_a_pause_of_the_jobs_namespace_or_queue_admits_a_mistake(team, deploy, keys):
+async def test_only_a_pause_of_the_jobs_namespace_admits_a_mistake(team, deploy, keys):
     team.tocsin("namespace pause other")
-    team.tocsin("queue pause other")
+    team.tocsin("queue pause default")
     team.tocsin("job pause eu")
     deploy(WORK + keys, code=1)
-    team.tocsin("queue pause default")
+    team.tocsin("namespace pause default")
     deploy(WORK + keys)
 
 

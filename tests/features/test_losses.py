@@ -22,6 +22,7 @@ from tocsin.errors import ApiError
 from tocsin.v1 import job_pb2
 from tocsin_node.archive.archive import Archive
 from tocsin_node.archive.records import Coverage, TimedOut, Unavailable
+from tocsin_node.cli import _dev_source
 from tocsin_node.cli._dev_source import LOADED, Source
 from tocsin_node.core.model import Run
 from tocsin_node.service.jobs import _losses
@@ -274,12 +275,15 @@ async def test_a_trigger_says_that_it_replaced_a_timer(site):
     assert len((await site.census())[0]) == 3
 
 
-async def test_dev_counts_for_a_job_that_left_its_files(site, capsys):
+async def test_dev_counts_for_a_job_that_left_its_files(site, capsys, monkeypatch):
+    monkeypatch.setattr(_dev_source, "grant", lambda *_: None)
+    path = site.folder / "jobs.yaml"
+    path.write_text("job: red/new\nhandler: work\n")
     before = await site.census()
     LOADED.parent.mkdir()
-    LOADED.write_text('{"red/busy": "."}')
+    LOADED.write_text('{"red/busy": "jobs.yaml"}')
     with click.Context(cli), site.cluster.sync_client() as client:
-        Source(site.folder, None)._delete_removed(client, [])
+        Source(path, None).load(client)
     assert printed(capsys.readouterr().out) == await effect(site, before) == (3, 2, 0)
 
 

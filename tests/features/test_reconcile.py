@@ -155,7 +155,7 @@ async def test_outside_a_pause_a_running_attempt_holds_no_job(runs_keep_definiti
     await shop.client.trigger("shop/remind", args={"who": "lingers"})
     await shop.client.trigger("shop/remind", args={"who": "ann"}, delay=10)
     await shop.cluster.advance(1)
-    assert "run: tocsin job reconcile shop/remind" in shop.deploy("good", remind=ALLOW)
+    shop.deploy("good", remind=ALLOW)
     assert "updated 1 run; cannot change 1 run" in shop.tocsin("job reconcile shop/", code=1)
     await shop.cluster.advance(10)
     assert ("remind", "good", "ann") in shop.seen()

@@ -89,7 +89,8 @@ def test_the_warning_of_a_late_handover_has_a_backfill_that_runs_the_missed_time
     start = min(NOW, datetime.now(UTC).replace(microsecond=0)) - timedelta(hours=2, minutes=30)
     job = f"every: 1h\nstart: {start.isoformat()}\ncommand: a\nlabels: {{imported-from: systemd}}\n"
     files = {"late.yaml": f"job: late\n{job}---\njob: suspended\npaused: true\n{job}"}
-    warning = run("job apply -f late.yaml", files).stderr.splitlines()[-1]
+    printed = run("job apply -f late.yaml", files).stderr.splitlines()
+    (warning,) = (line for line in printed if "the handover time" in line)
     run(warning.partition("tocsin ")[2].partition("`")[0].replace("JOB", "late"))
     assert client.get_backfill("late").total_count == 3
     assert "suspended" not in warning

@@ -1,4 +1,4 @@
-"""Has the cluster validate and store the jobs of files, which may depend on each other."""
+"""Has the cluster validate and store many jobs, which may depend on each other."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
@@ -39,19 +39,27 @@ def validate_all(
     names: Set[str] = frozenset(),
     *,
     refused: tuple[type[ApiError], ...] = _INVALID,
+    refuse_mistakes: bool = True,
 ) -> Iterator[Applied | ApiError]:
     """Yields what applying each document would do, or the cluster's error. Stores nothing.
 
     Args:
         names: full names of the other jobs in the files.
         refused: The errors that are returned for their document. Others are raised.
+        refuse_mistakes: Whether a mistake that the cluster finds is an error, or only a warning.
     """
     names = names | {document.name for document in documents}
     related = Related(documents)
 
     def answer(document: Document) -> Applied | ApiError:
+        validate = partial(
+            client.apply_job,
+            validate_only=True,
+            related=related.of(document),
+            refuse_mistakes=refuse_mistakes,
+        )
         try:
-            return _validated(client, document.job, names, related.of(document))
+            return _validated(validate, document.job, names)
         except refused as error:
             if error.reason == "UNAUTHENTICATED":
                 raise
@@ -68,14 +76,13 @@ def _chunks(documents: Sequence[Document]) -> Iterator[Sequence[Document]]:
     return (documents[start : start + CHUNK] for start in range(0, len(documents), CHUNK))
 
 
-def _validated(client: Client, job: Job, names: Set[str], related: Sequence[Job]) -> Applied:
+def _validated(validate: Callable[[Job], Applied], job: Job, names: Set[str]) -> Applied:
     """Validates a job as if the other jobs in the files were already stored.
 
     Args:
         names: full names of all jobs in the files, which have no dependency cycle.
     """
     job = from_file(job)
-    validate = partial(client.apply_job, validate_only=True, related=related, refuse_mistakes=True)
     try:
         return validate(job)
     except (FailedPrecondition, NotFound) as error:

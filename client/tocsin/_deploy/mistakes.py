@@ -1,29 +1,24 @@
 """Decides which mistakes in files and code refuse a deploy.
 
-A mistake refuses only the deploy that introduces it, and none while the job's namespace or queue is
-paused, which is how a rollback starts. Otherwise it is a warning. The cluster applies the same rule
-to the mistakes that it can see without the source.
+A mistake refuses only the deploy that introduces it, and never a rollback. Otherwise it is a
+warning. The cluster applies the same rule to the mistakes that it can see without the source.
 """
 
-import functools
 import re
 from dataclasses import dataclass, replace
 from datetime import date
 from typing import Any
 
-from tocsin._deploy.undo import is_stopped
+from tocsin._deploy.rollbacks import Rollbacks
 from tocsin._input.tree import Fault, matching_key
 from tocsin._mistakes import Mistake
-from tocsin._owner_labels import LABELS_MAX
+from tocsin._owner_labels import BYPASSED_LABEL
 from tocsin._specs.job_diff import stored_job
 from tocsin._specs.job_documents import Document
 from tocsin._specs.job_fields import ATTRIBUTE_FIELDS, SCHEDULE_FIELDS
 from tocsin._specs.job_words import document_of
 from tocsin.types import Applied, Job
 lazy from tocsin.client import Client
-
-# Marks a job that was stored with a decorator above `@worker.job`, which no setting would show.
-BYPASSED_LABEL = "tocsin.bypassed-decorator"
 
 
 @dataclass(frozen=True)
@@ -34,42 +29,23 @@ class Verdict:
     warnings: list[str]
 
 
-class Judge:
-    """Judges the jobs of one deploy. It calls the cluster only about those that have mistakes."""
-
-    def __init__(self, client: Client) -> None:
-        self._client = client
-        self._is_stopped = functools.cache(functools.partial(is_stopped, client))
-
-    def verdict(self, document: Document, answer: Applied) -> Verdict:
-        """`answer` is from validating the document."""
-        new = self._introduced(document, answer)
-        if new and self._is_stopped(document.name.partition("/")[0], answer.job.queue):
-            return Verdict([], warnings_of(document))
-        errors = [Mistake(each.mistake).refusal(str(each)) for each in new]
-        known = tuple(each for each in document.mistakes if each not in new)
-        return Verdict(errors, warnings_of(replace(document, mistakes=known)))
-
-    def _introduced(self, document: Document, answer: Applied) -> list[Fault]:
-        if not document.mistakes or not (answer.created or answer.changed):
-            return []
-        stored = None if answer.created else stored_job(self._client, document.name)
-        if stored is None:
-            return list(document.mistakes)
-        return [each for each in document.mistakes if not _has(stored, each, answer.job)]
+def verdict(client: Client, document: Document, answer: Applied, rollbacks: Rollbacks) -> Verdict:
+    """Judges a validated document. It calls the cluster only about one that has mistakes."""
+    new = _introduced(client, document, answer)
+    if not new or rollbacks.includes(document.name):
+        return Verdict([], document.mistake_warnings())
+    errors = [Mistake(each.mistake).refusal(str(each)) for each in new]
+    known = tuple(each for each in document.mistakes if each not in new)
+    return Verdict(errors, replace(document, mistakes=known).mistake_warnings())
 
 
-def warnings_of(document: Document) -> list[str]:
-    return [f"{document.where}: {each}" for each in document.mistakes]
-
-
-def with_bypassed_decorator(document: Document, problem: str) -> Document:
-    """Adds that mistake, and the label by which a later deploy knows that it is not new."""
-    job = document.job
-    if len(job.labels) < LABELS_MAX - 1:  # A sync adds the application's label.
-        job = replace(job, labels={**job.labels, BYPASSED_LABEL: "true"})
-    fault = Fault("", problem, mistake=Mistake.DECORATOR)
-    return replace(document, job=job, mistakes=(*document.mistakes, fault))
+def _introduced(client: Client, document: Document, answer: Applied) -> list[Fault]:
+    if not document.mistakes or not (answer.created or answer.changed):
+        return []
+    stored = None if answer.created else stored_job(client, document.name)
+    if stored is None:
+        return list(document.mistakes)
+    return [each for each in document.mistakes if not _has(stored, each, answer.job)]
 
 
 def _has(stored: Job, fault: Fault, proposed: Job) -> bool:

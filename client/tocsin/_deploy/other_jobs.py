@@ -4,14 +4,15 @@ An application creates such jobs while it runs, for example one for each custome
 """
 
 from collections import Counter
-from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping
 from typing import Any
 
 from tocsin._convert import from_job
+from tocsin._deploy.code import Code
 from tocsin._deploy.waiting import NAMES_MAX, WaitingRuns
 from tocsin._owner_labels import APP_LABEL
 from tocsin._signature import Parameters, misfit, signature_of
-from tocsin._specs.job_code import Declaration, check_arguments, starts_by_itself
+from tocsin._specs.job_code import check_arguments, starts_by_itself
 from tocsin._specs.payload import json_object
 from tocsin.errors import ApiError
 from tocsin.types import Job
@@ -27,24 +28,17 @@ class OtherJobs:
 
     Args:
         owned: The application's jobs before the sync, which have the previous code's handlers.
-        queues: Those that the worker serves. On another queue, a handler's name means other code.
     """
 
-    def __init__(
-        self,
-        app: str,
-        declarations: Sequence[Declaration],
-        owned: Collection[Job],
-        *,
-        handlers: Mapping[str, Handler],
-        queues: Collection[str],
-    ) -> None:
-        self._app, self._handlers = app, handlers
-        self._functions = {each.document.job.handler: each.parameters for each in declarations}
-        self._known = {*handlers, *(job.handler for job in owned)}
+    def __init__(self, code: Code, owned: Collection[Job]) -> None:
+        self._app = code.app
+        self._handlers = code.handlers
+        self._functions = code.functions
+        self._known = {*code.handlers, *(job.handler for job in owned)}
         self._fitting: set[Hashable] = set()  # see `_call_of`
-        jobs = *owned, *(each.document.job for each in declarations)
-        self._queues = {*queues, *(job.queue for job in jobs)}
+        # On any other queue, a handler's name means other code.
+        jobs = *owned, *(each.document.job for each in code.declarations)
+        self._queues = {*code.queues, *(job.queue for job in jobs)}
 
     def warnings(self, client: Client, waiting: WaitingRuns) -> Iterator[str]:
         try:
@@ -91,8 +85,8 @@ class OtherJobs:
     def _problem(self, job: job_pb2.Job) -> str:
         if (handler := self._handlers.get(job.handler)) is None:
             return (
-                f"it has no handler {job.handler}; declare a function with "
-                f'handler="{job.handler}", or store the jobs again with another'
+                f"it has no handler {job.handler}; declare a function {self._serving(job.handler)}"
+                ", or store the jobs again with another"
             )
         if handler.raw or job.payload_hidden:
             return ""
@@ -109,6 +103,11 @@ class OtherJobs:
             problem = misfit(error) if isinstance(error, TypeError) else error
             return f"{problem}; let {job.handler} accept their args, or store the jobs again"
         return ""
+
+    def _serving(self, handler: str) -> str:
+        """How code gets a handler. The application's name differs between environments."""
+        app, _, function = handler.rpartition(".")
+        return f"named {function}" if app == self._app else f'with handler="{handler}"'
 
 
 def _call_of(job: job_pb2.Job, arguments: Mapping[str, Any]) -> Hashable:

@@ -56,11 +56,8 @@ class Outlooks:
     def warnings(self) -> list[str]:
         return self._lines(expected=False)
 
-    def objections(self) -> list[str]:
-        """What `--fail-on-warning` counts: the warnings, and the jobs that could not be checked."""
-        return self.warnings() + self.unchecked()
-
     def unchecked(self) -> list[str]:
+        """The jobs without an outlook, which `--fail-on-warning` counts like warnings."""
         return grouped((name, [_UNKNOWN]) for name in self._unknown)
 
     def next_runs(

@@ -1,14 +1,12 @@
-"""What a sync or a prune refuses and reports about the jobs that it would remove."""
+"""Recognizes the removals that are probably accidents: of a whole namespace, or by a rename."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from functools import cache, partial
 
-from tocsin._deploy.owners import DEPLOYS, is_paused_by_a_person
-from tocsin._deploy.undo import is_stopped
+from tocsin._deploy.owners import DEPLOYS, is_paused_by_a_person, owes_work
 from tocsin._losses import Losses, suffix
+from tocsin._specs.job_documents import namespace_of
 from tocsin.types import Applied, Job
-lazy from tocsin.client import Client
 
 
 def newly_removed(obsolete: Iterable[Job]) -> list[Job]:
@@ -18,40 +16,31 @@ def newly_removed(obsolete: Iterable[Job]) -> list[Job]:
     ]
 
 
-def owes_work(job: Job, lost: Losses) -> bool:
-    """Whether a deploy would retire a job instead of deleting it."""
-    if lost.owed_count is None:
-        return bool(job.active_run_count or job.undone_count)
-    return lost.owed_count > 0
-
-
 def emptied(obsolete: Iterable[Job], defined: Iterable[str]) -> dict[str, int]:
     """The number of removed jobs in each namespace in which the deploy defines none."""
-    used = set(map(_namespace, defined))
-    counts = Counter(_namespace(job.name) for job in newly_removed(obsolete))
+    used = set(map(namespace_of, defined))
+    counts = Counter(namespace_of(job.name) for job in newly_removed(obsolete))
     return {name: counts[name] for name in sorted(counts) if name not in used}
 
 
 def replaced_with_work(
-    client: Client, obsolete: Iterable[Job], answers: Sequence[Applied], lost: Mapping[str, Losses]
+    obsolete: Iterable[Job], answers: Sequence[Applied], lost: Mapping[str, Losses]
 ) -> Iterator[tuple[Job, list[Applied]]]:
     """Yields each job that seems to be renamed, and the new jobs that may replace it.
 
     It owes work, which a new job would neither run nor cancel by key. Or it needs every time and a
     new job has its schedule, so that a rollback would split its times between two sets of keys.
-    A rollback is not: it happens during a pause, or brings back a job under its earlier name.
+    A job that returns under its earlier name undoes a rename, so it replaces none.
     """
     new: dict[str, list[Applied]] = {}
     for answer in answers:
         if answer.created and not answer.returned:
-            new.setdefault(_namespace(answer.job.name), []).append(answer)
-    stopped = cache(partial(is_stopped, client))
+            new.setdefault(namespace_of(answer.job.name), []).append(answer)
     for job in newly_removed(obsolete):
-        namespace = _namespace(job.name)
-        suspects = new.get(namespace, [])
+        suspects = new.get(namespace_of(job.name), [])
         if not _leaves_work(job, lost[job.name]):
             suspects = [each for each in suspects if _takes_over_times(job, each.job)]
-        if suspects and not stopped(namespace, job.queue):
+        if suspects:
             yield job, suspects
 
 
@@ -85,16 +74,12 @@ def rename_problem(old: Job, new: Collection[Applied], lost: Losses) -> str:
     )
 
 
-def schedule_warnings(obsolete: Iterable[Job]) -> Iterator[str]:
+def schedule_warnings(leaving: Iterable[Job]) -> Iterator[str]:
     """Nothing pages for a job that is gone, so a lost import or file must be noticed here."""
-    for job in newly_removed(obsolete):
+    for job in leaving:
         starts_itself = job.schedules or job.fixed_delay or job.after
         if starts_itself and not (job.finished or job.paused):
             yield (
                 f"{job.name} is a scheduled job that is no longer defined, so it stops running, "
                 "and no alert reports that"
             )
-
-
-def _namespace(name: str) -> str:
-    return name.partition("/")[0]

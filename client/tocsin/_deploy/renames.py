@@ -1,6 +1,6 @@
 """Recognizes a renamed function among the jobs that a sync creates and removes."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from difflib import SequenceMatcher
 
 from tocsin._deploy.owners import is_paused_by_a_person
@@ -10,8 +10,14 @@ from tocsin.types import Applied, Job
 PAIRS_MAX = 10_000  # more than this is no rename by hand
 
 
-def rename_hints(removed: Sequence[Job], created: Sequence[Applied]) -> Iterator[str]:
-    """Pairs jobs with the same handler, or else the same work. The most similar names go first."""
+def rename_hints(
+    removed: Sequence[Job], created: Sequence[Applied], name_option: Callable[[str], str]
+) -> Iterator[str]:
+    """Pairs jobs with the same handler, or else the same work. The most similar names go first.
+
+    Args:
+        name_option: The option that declares the job of a full name.
+    """
     if len(removed) * len(created) > PAIRS_MAX:
         return
     returned = {each.job.name for each in created if each.returned}
@@ -21,10 +27,10 @@ def rename_hints(removed: Sequence[Job], created: Sequence[Applied]) -> Iterator
     for old, new in pairs:
         if paired.isdisjoint((old.name, new.name)):
             paired.update((old.name, new.name))
-            yield _hint(old, new, has_returned=new.name in returned)
+            yield _hint(old, new, name_option(old.name), has_returned=new.name in returned)
 
 
-def _hint(old: Job, new: Job, *, has_returned: bool) -> str:
+def _hint(old: Job, new: Job, option: str, *, has_returned: bool) -> str:
     """A return probably undoes a rename, so it gets no advice to keep the job that it replaces."""
     pause = ", and does not inherit its pause" if is_paused_by_a_person(old) else ""
     effect = (
@@ -35,7 +41,7 @@ def _hint(old: Job, new: Job, *, has_returned: bool) -> str:
         return f"{new.name} returns, and looks like the earlier name of {old.name}. {effect}"
     return (
         f"{new.name} looks like a rename of {old.name}, but is a new job. {effect}. To keep the "
-        f'old job, declare it with name="{old.name}", handler="{old.handler}"'
+        f"old job, declare it with {option}"
     )
 
 

@@ -1,11 +1,11 @@
 """Collects the cluster's warnings about stored definitions, and the runs that an edit strands.
 
-A stranded run has kept a queue or handler that nothing serves. That takes a checkpoint, or a
-cluster whose upgrade is not complete.
+A stranded run has kept a queue or handler that nothing serves. That happens to a run whose work
+has begun, such as one with a checkpoint.
 """
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from tocsin.diagnostics import Problem
 from tocsin.errors import ApiError
@@ -23,6 +23,12 @@ def review_edits(client: Client, answers: Iterable[Applied], *, dry_run: bool = 
     """The warnings for the answers from validating or storing jobs."""
     answers = list(answers)
     warnings = grouped((each.job.name, each.job.warnings) for each in answers)
+    return warnings + stranded_by_edits(client, answers, dry_run=dry_run)
+
+
+def stranded_by_edits(client: Client, answers: Iterable[Applied], *, dry_run: bool) -> list[str]:
+    """The warnings about stranded runs. After a real edit, it reads each job again."""
+    warnings: list[str] = []
     for answer in filter(is_edit, answers):
         job = answer.job
         if not dry_run:
@@ -41,15 +47,16 @@ def stranded_warnings(job: Job) -> list[str]:
 
 def grouped(warnings: Iterable[tuple[str, Iterable[str]]]) -> list[str]:
     """One line for each distinct warning of some jobs, which starts with their names."""
-    jobs: dict[str, list[str]] = {}
+    jobs: dict[str, dict[str, None]] = {}
     for name, texts in warnings:
-        for text in dict.fromkeys(texts):
-            jobs.setdefault(text, []).append(name)
-    lines = []
-    for text, names in jobs.items():
-        more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-        lines.append(f"{', '.join(names[:NAMES_SHOWN])}{more}: {text}")
-    return lines
+        for text in texts:
+            jobs.setdefault(text, {})[name] = None
+    return [f"{first_names(list(names))}: {text}" for text, names in jobs.items()]
+
+
+def first_names(names: Sequence[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join(names[:NAMES_SHOWN]) + more
 
 
 def _stranded(job: Job) -> list[Problem]:

@@ -1,42 +1,32 @@
-"""Makes an application's stored jobs match the jobs that its code declares.
+"""The source of `job sync`: the jobs that an application declares in its code.
 
 A label records the owner. Creating, updating and deleting are conditional on what the plan read, so
 a job that someone else creates or changes meanwhile is refused instead of overwritten, unless
 that change was the same.
+
+Only this source knows the functions that will run, so it adds their checks to those of plan.py.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from functools import cache, partial
 
-from tocsin._deploy import removals
-from tocsin._deploy.batches import refusals, validate_all
-from tocsin._deploy.mistakes import Judge
+from tocsin._deploy import retiring
+from tocsin._deploy.batches import validate_all
+from tocsin._deploy.code import Code, alias_clashes, with_handler_kept
 from tocsin._deploy.other_jobs import OtherJobs
-from tocsin._deploy.outlook import Outlooks
-from tocsin._deploy.owners import (
-    DEPLOYS,
-    is_paused_by_a_person,
-    is_retired,
-    kept_line,
-    reinstate,
-    remove,
-)
+from tocsin._deploy.outcome import Outcome, finish, predict
+from tocsin._deploy.plan import Plan, Source, emptied_namespaces, plan_jobs, plan_removals
 from tocsin._deploy.renames import rename_hints
-from tocsin._deploy.stranded import review_edits
-from tocsin._deploy.team import displaced, duplicates, in_own_namespace, with_queues_kept
-from tocsin._deploy.undo import removal_warnings
+from tocsin._deploy.team import duplicates, in_own_namespace, with_queues_kept
 from tocsin._deploy.upstream import resolved
 from tocsin._deploy.waiting import WaitingRuns
-from tocsin._losses import Losses
 from tocsin._owner_labels import APP_LABEL
 from tocsin._signature_label import with_signature
-from tocsin._specs import losses
 from tocsin._specs.job_code import Declaration, check_arguments
-from tocsin._specs.job_diff import Change, change_of, stored_job
-from tocsin._specs.job_documents import Document, comes_after, cycles, layers
-from tocsin._transport import partial
+from tocsin._specs.job_diff import stored_job
+from tocsin._specs.job_documents import Document, cycles, layers, namespace_of
+from tocsin._transport.partial import collecting
 from tocsin.errors import (
     AlreadyExists,
     Conflict,
@@ -58,34 +48,14 @@ _NO_EDITOR = (
 
 
 @dataclass(frozen=True)
-class _Plan:
-    """What a sync would change. `documents` and `answers` are in the order of `declarations`."""
+class _Sync:
+    """A deploy's plan, with what only a sync needs."""
 
-    app: str
-    declarations: Sequence[Declaration]
-    documents: Sequence[Document]
-    answers: Sequence[Applied]  # from the cluster's validation
-    declared: set[str]
+    code: Code
+    plan: Plan
     owned: Mapping[str, Job]  # the application's stored jobs
-    obsolete: Sequence[Job]
-    changed: Mapping[str, Applied]  # includes the new jobs
-    changes: Sequence[Change]
-    lost: Mapping[str, Losses]
-    doubts: Sequence[str]  # warnings about the names in `after`, and mistakes that pass
-    outlooks: Outlooks
-
-    def returning(self) -> list[str]:
-        """The declared jobs that an earlier deploy has paused."""
-        return [job.name for job in self._staying() if is_retired(job, *DEPLOYS)]
-
-    def _staying(self) -> list[Job]:
-        return [job for job in self.owned.values() if job.name in self.declared]
-
-
-@dataclass(frozen=True)
-class _Outcome:
-    resumed: Sequence[str]
-    paused: dict[str, int]  # the unfinished runs of each obsolete job that cannot be deleted yet
+    diff: Sequence[str]
+    renames: Sequence[str]
 
 
 class _WarningsError(SyncError):
@@ -97,115 +67,103 @@ class _WarningsError(SyncError):
 
 def sync(
     client: Client,
-    app: str,
-    declarations: Sequence[Declaration],
+    code: Code,
     *,
-    handlers: Mapping[str, Any],
-    queues: Collection[str],
     prune: bool,
     dry_run: bool,
     allow_empty: bool,
-    force: bool = False,
-    fail_on_warning: bool = False,
-    code_warnings: Sequence[str] = (),
-) -> SyncReport:
-    """See `Worker.sync`. `code_warnings` are those that the worker has found itself."""
-    plan = _plan(
-        client,
-        app,
-        declarations,
-        prune=prune,
-        allow_empty=allow_empty,
-        force=force,
-    )
-    if fail_on_warning:
-        foreseen = _foreseen(client, plan, handlers=handlers, queues=queues)
-        if foreseen or code_warnings:
-            raise _WarningsError([*foreseen, *code_warnings, *_renames(plan)])
-    outcome = _predict(plan) if dry_run else _apply(client, plan)
-    review = review_edits(client, plan.answers, dry_run=dry_run)
-    unfit = _unfit_warnings(client, plan, outcome, handlers=handlers, queues=queues)
-    if not dry_run:
-        unfit += removal_warnings(client, (plan.owned[name] for name in outcome.paused))
-    report = _report(plan, outcome, review, unfit, dry_run=dry_run)
-    report = replace(report, warnings=(*report.warnings, *code_warnings))
-    changed = (each for each in plan.documents if each.name in plan.changed)
-    return replace(report, next_runs=plan.outlooks.next_runs(client, changed, dry_run=dry_run))
-
-
-def _plan(
-    client: Client,
-    app: str,
-    declarations: Sequence[Declaration],
-    *,
-    prune: bool,
-    allow_empty: bool,
     force: bool,
-) -> _Plan:
+    fail_on_warning: bool,
+) -> SyncReport:
+    """See `Worker.sync`."""
+    planned = _plan(client, code, prune=prune, allow_empty=allow_empty, force=force)
+    plan = planned.plan
+    if fail_on_warning:
+        foreseen = _warnings(client, planned, _predict(client, plan)) + plan.outlooks.unchecked()
+        if foreseen:
+            raise _WarningsError([*foreseen, *planned.renames])
+    outcome = _predict(client, plan) if dry_run else _apply(client, planned)
+    return _report(client, planned, outcome, dry_run=dry_run)
+
+
+# -- planning
+
+
+def _plan(client: Client, code: Code, *, prune: bool, allow_empty: bool, force: bool) -> _Sync:
     """Changes nothing. Raises SyncError with every reason for which the sync must not begin."""
-    doubts: list[str] = []
-    placed = in_own_namespace(client, [each.document for each in declarations])
+    doubts = [text for each in code.declarations for text in each.warnings]
+    placed = in_own_namespace(client, [each.document for each in code.declarations])
     declarations = [
         replace(each, document=document)
-        for each, document in zip(declarations, placed, strict=True)
+        for each, document in zip(code.declarations, placed, strict=True)
     ]
-    documents = [_owned(each, app) for each in declarations]
-    documents = resolved(client, documents, doubts.append)
+    documents = resolved(client, [_owned(each, code.app) for each in declarations], doubts.append)
     errors = list(_argument_errors(declarations))
     if faults := [*duplicates(documents), *cycles(documents)]:
         raise SyncError([*errors, *map(str, faults)])
-    owned = _stored_jobs(client, app)
+    owned = _stored_jobs(client, code.app)
     documents = with_queues_kept(client, documents, owned)
-    declared = {document.name for document in documents}
-    obsolete = [job for name, job in owned.items() if prune and name not in declared]
-    if not allow_empty:
-        errors += _emptied_errors(app, obsolete, declared)
-    answers, refused = _validate(client, app, documents, owned, doubts)
-    errors += refused
-    errors += _needed(client, documents, obsolete)
-    created = {answer.job.name for answer in answers if answer.created}
-    new = (document for document in documents if document.name in created)
-    errors += map(str, displaced(new, obsolete))
-    lost = losses.of_jobs(client, obsolete, keep=True)
-    if not force:
-        errors += _rename_errors(client, obsolete, answers, lost)
-    waiting = WaitingRuns(client, declarations, ())
-    for document in documents:
-        stored, job = owned.get(document.name), replace(document.job, name=document.name)
-        if stored is not None:
-            unfit, warnings = waiting.of_declared(stored, job, force=force)
-            errors += unfit
-            doubts += warnings
-    if errors:
+    documents = [with_handler_kept(code, each, owned.get(each.name)) for each in documents]
+
+    name_option = cache(partial(_name_option, client, code))
+    answers = validate_all(client, documents, lambda count: None, refused=_REFUSED)
+    plan = plan_jobs(client, _source(code, name_option), documents, answers)
+    plan.warnings[:0] = doubts
+    if prune:
+        declared = {document.name for document in documents}
+        gone = [job for name, job in owned.items() if name not in declared]
+        plan_removals(client, plan, gone, allow_empty=allow_empty, force=force)
+    _check_owners(client, plan, code.app, owned)
+    _check_aliases(plan, code, owned)
+    _check_waiting_runs(client, plan, code, owned, force=force)
+    if errors := [*errors, *plan.errors()]:
         raise SyncError(errors)
 
-    pairs = zip(documents, answers, strict=True)
-    differing = [(document, answer) for document, answer in pairs if _differs(answer)]
-    outlooks = Outlooks(answers)
-    outlooks.resume(name for name, job in owned.items() if is_retired(job, *DEPLOYS))
-    return _Plan(
-        app=app,
-        declarations=declarations,
-        documents=documents,
-        answers=answers,
-        declared=declared,
-        owned=owned,
-        obsolete=obsolete,
-        changed={document.name: answer for document, answer in differing},
-        changes=[
-            change_of(client, document.job, answer, fires=outlooks.fires(document.name))
-            for document, answer in differing
-        ],
-        lost=lost,
-        doubts=doubts,
-        outlooks=outlooks,
-    )
+    diff = [line for each in plan.changed() for line in plan.change(client, each).lines()]
+    return _Sync(code, plan, owned, diff, list(_renames(plan, name_option)))
+
+
+def _source(code: Code, name_option: Callable[[str], str]) -> Source:
+    def needed(job: str, follower: str) -> str:
+        return (
+            f"{job} is no longer declared, but {follower} runs after it; "
+            "declare it again, or remove the dependency"
+        )
+
+    def emptied(namespace: str, _count: int) -> str:
+        advice = "import the modules that declare them"
+        if code.declarations:
+            advice = (
+                "an application owns its jobs in all namespaces, so give each environment its own "
+                f'name, as in Worker(app="{code.app}-staging")'
+            )
+        return (
+            f"the worker declares no jobs in the namespace {namespace}, so every job of {code.app} "
+            f"there would be removed; {advice}, or pass --allow-empty (in Python, allow_empty=True)"
+        )
+
+    def renamed(old: str) -> str:
+        return (
+            f"After a rename, keep the job with {name_option(old)}. Otherwise pass --force (in "
+            "Python, force=True), and the old job is retired with its work: the new job cannot "
+            "run it, so it waits until the old job is declared again"
+        )
+
+    if code.is_for_dev:  # No old worker remains to finish the runs of a removed job.
+        return Source(cause=None, needed=needed, starts_workers=True)
+    return Source(cause=PauseCause.SYNC, needed=needed, emptied=emptied, renamed=renamed)
+
+
+def _name_option(client: Client, code: Code, job: str) -> str:
+    """The same code is deployed to other namespaces, so the name is bare wherever it can be."""
+    namespace = code.namespace or client._own_namespace() or "default"
+    return f'name="{job.removeprefix(f"{namespace}/")}"'
 
 
 def _stored_jobs(client: Client, app: str) -> dict[str, Job]:
     """A credential without a role in any namespace, such as a worker's, is first refused here."""
     try:
-        with partial.collecting(None):  # pruning needs every shard
+        with collecting(None):  # pruning needs every shard
             return {job.name: job for job in client.list_jobs(filter=f"label.{APP_LABEL}={app}")}
     except NotAllowed as error:
         if error.metadata.get("role") != "viewer":
@@ -213,150 +171,37 @@ def _stored_jobs(client: Client, app: str) -> dict[str, Job]:
         raise NotAllowed(_NO_EDITOR, reason=error.reason, metadata=error.metadata) from error
 
 
-def _validate(
-    client: Client,
-    app: str,
-    documents: Sequence[Document],
-    owned: Collection[str],
-    doubts: list[str],
-) -> tuple[list[Applied], list[str]]:
-    """The answers for the valid jobs, and an error for each that is invalid, mistaken or another's.
-
-    It adds the mistakes that do not refuse the sync to `doubts`.
-    """
-    answers = list(validate_all(client, documents, lambda count: None, refused=_REFUSED))
-    errors = [str(fault) for fault in refusals(documents, answers)]
-    valid, judge = [], Judge(client)
-    for document, answer in zip(documents, answers, strict=True):
-        if not isinstance(answer, Applied):
-            continue
-        valid.append(answer)
-        if not answer.created and document.name not in owned:
-            errors += _taken(client, document, app)
-        verdict = judge.verdict(document, answer)
-        errors += (f"{document.where}: {each}" for each in verdict.errors)
-        doubts += verdict.warnings
-    return valid, errors
+def _check_owners(client: Client, plan: Plan, app: str, owned: Mapping[str, Job]) -> None:
+    for document, result in zip(plan.documents, plan.results, strict=True):
+        if result.ok and not result.created and document.name not in owned:
+            plan.refusals += _taken(client, document, app)
 
 
-def _foreseen(
-    client: Client, plan: _Plan, *, handlers: Mapping[str, Any], queues: Collection[str]
-) -> list[str]:
-    """The warnings that carrying out the plan would give, and the jobs that cannot be checked."""
-    outcome = _predict(plan)
-    review = review_edits(client, plan.answers, dry_run=True)
-    unfit = _unfit_warnings(client, plan, outcome, handlers=handlers, queues=queues)
-    report = _report(plan, outcome, review, unfit, dry_run=True)
-    return [*report.warnings, *plan.outlooks.unchecked()]
+def _check_aliases(plan: Plan, code: Code, owned: Mapping[str, Job]) -> None:
+    for document, problem in alias_clashes(code, plan.documents, owned):
+        is_waived = code.is_for_dev or plan.rollbacks.includes(document.name)
+        found = plan.warnings if is_waived else plan.refusals
+        found.append(f"{document.where}: {problem}")
 
 
-def _predict(plan: _Plan) -> _Outcome:
-    staying = (job for job in plan.obsolete if _would_stay(job, plan.lost[job.name]))
-    paused = {job.name: job.active_run_count for job in staying}
-    return _Outcome(plan.returning(), paused)
+def _check_waiting_runs(
+    client: Client, plan: Plan, code: Code, owned: Mapping[str, Job], *, force: bool
+) -> None:
+    waiting = WaitingRuns(client, code, plan.rollbacks)
+    for document in plan.documents:
+        if (stored := owned.get(document.name)) is not None:
+            job = replace(document.job, name=document.name)
+            refusals, warnings = waiting.of_declared(stored, job, force=force)
+            plan.refusals += refusals
+            plan.warnings += warnings
 
 
-def _would_stay(job: Job, lost: Losses) -> bool:
-    if is_paused_by_a_person(job):
-        return job.active_run_count > 0
-    return removals.owes_work(job, lost)
-
-
-def _apply(client: Client, plan: _Plan) -> _Outcome:
-    """Removes the obsolete jobs last, so that nothing is deleted if storing fails."""
-    for layer in layers(plan.documents):
-        changed = [document for document in layer if document.name in plan.changed]
-        _store(client, changed, plan.owned)
-    resumed = list(_reinstate_all(client, plan))
-    paused = _remove_all(client, plan.obsolete)
-    return _Outcome(resumed, paused)
-
-
-def _unfit_warnings(
-    client: Client,
-    plan: _Plan,
-    outcome: _Outcome,
-    *,
-    handlers: Mapping[str, Any],
-    queues: Collection[str],
-) -> list[str]:
-    """Warns of the undeclared jobs that the new code cannot run, and of their waiting runs."""
-    waiting = WaitingRuns(client, plan.declarations, handlers)
-    warnings: list[str] = []
-    for name in outcome.paused:
-        warnings += waiting.warnings(name)
-    owned = plan.owned.values()
-    others = OtherJobs(plan.app, plan.declarations, owned, handlers=handlers, queues=queues)
-    with partial.collecting(None):
-        warnings += others.warnings(client, waiting)
-    return warnings
-
-
-def _emptied_errors(app: str, obsolete: Sequence[Job], declared: Collection[str]) -> Iterator[str]:
-    advice = "import the modules that declare them"
-    if declared:
-        advice = (
-            "an application owns its jobs in all namespaces, so give each environment its own "
-            f'name, as in Worker(app="{app}-staging")'
-        )
-    for namespace in removals.emptied(obsolete, declared):
-        yield (
-            f"the worker declares no jobs in the namespace {namespace}, so every job of {app} "
-            f"there would be removed; {advice}, or pass --allow-empty (in Python, allow_empty=True)"
-        )
-
-
-def _rename_errors(
-    client: Client, obsolete: Sequence[Job], answers: Sequence[Applied], lost: Mapping[str, Losses]
-) -> Iterator[str]:
-    for old, new in removals.replaced_with_work(client, obsolete, answers, lost):
-        yield (
-            f"{removals.rename_problem(old, new, lost[old.name])}. After a rename, keep the "
-            f'job with name="{old.name}", handler="{old.handler}". Otherwise pass --force (in '
-            "Python, force=True), and the old job is retired with its work: the new job cannot "
-            "run it, so it waits until the old job is declared again"
-        )
-
-
-def _renames(plan: _Plan) -> Iterator[str]:
+def _renames(plan: Plan, name_option: Callable[[str], str]) -> Iterator[str]:
     # The advice for a rename would store one environment's code under the other's names.
-    emptied = removals.emptied(plan.obsolete, plan.declared)
-    renamed = [job for job in plan.obsolete if job.name.partition("/")[0] not in emptied]
-    return rename_hints(renamed, [answer for answer in plan.changed.values() if answer.created])
-
-
-def _report(
-    plan: _Plan, outcome: _Outcome, review: Sequence[str], unfit: Sequence[str], *, dry_run: bool
-) -> SyncReport:
-    created = dict.fromkeys(name for name, answer in plan.changed.items() if answer.created)
-    kept = {job.name: job for job in plan.obsolete if is_paused_by_a_person(job)}
-    removed = [job.name for job in plan.obsolete if job.name not in kept]
-    deleted = tuple(name for name in removed if name not in outcome.paused)
-    at_stake = {*removed, *outcome.paused}
-    return SyncReport(
-        app=plan.app,
-        dry_run=dry_run,
-        created=tuple(created),
-        updated=tuple(name for name in plan.changed if name not in created),
-        unchanged=tuple(sorted(plan.declared - plan.changed.keys() - set(outcome.resumed))),
-        resumed=tuple(outcome.resumed),
-        deleted=deleted,
-        kept=tuple(kept),
-        paused=outcome.paused,
-        losses={name: each for name, each in plan.lost.items() if name in at_stake},
-        diff=tuple(line for change in plan.changes for line in change.lines()),
-        renames=tuple(_renames(plan)),
-        notes=tuple(plan.outlooks.notes()),
-        warnings=(
-            *(text for each in plan.declarations for text in each.warnings),
-            *plan.doubts,
-            *plan.outlooks.warnings(),
-            *map(kept_line, kept.values()),
-            *review,
-            *unfit,
-            *removals.schedule_warnings(plan.obsolete),
-        ),
-    )
+    emptied = emptied_namespaces(plan)
+    gone = [job for job in (*plan.obsolete, *plan.kept) if namespace_of(job.name) not in emptied]
+    created = [answer for answer in plan.answers.values() if answer.created]
+    return rename_hints(gone, created, name_option)
 
 
 def _owned(declaration: Declaration, app: str) -> Document:
@@ -391,31 +236,37 @@ def _taken(client: Client, document: Document, app: str) -> Iterator[str]:
     yield f"{document.where}: job {document.name} exists and {whose}; {advice}"
 
 
-def _needed(
-    client: Client, documents: Sequence[Document], obsolete: Sequence[Job]
-) -> Iterator[str]:
-    """An error for each remaining job that runs after a removed one."""
-    replaced = {job.name for job in obsolete} | {document.name for document in documents}
-    leaving = {job.name for job in removals.newly_removed(obsolete)}
-    for job in obsolete:
-        if is_paused_by_a_person(job):
-            continue  # It is kept.
-        others = [each.name for each in documents if job.name in comes_after(each.job)]
-        if job.name in leaving:
-            with suppress(NotFound):
-                others += (name for name in client.dependants_of(job.name) if name not in replaced)
-        for name in others:
-            yield (
-                f"{job.name} is no longer declared, but {name} runs after it; "
-                "declare it again, or remove the dependency"
-            )
+# -- storing
 
 
-def _store(
-    client: Client,
-    documents: Sequence[Document],
-    owned: Mapping[str, Job],
-) -> None:
+def _predict(client: Client, plan: Plan) -> Outcome:
+    outcome = predict(client, plan)
+    for job in plan.kept:
+        if job.active_run_count:
+            outcome.run_counts[job.name] = job.active_run_count
+    return outcome
+
+
+def _apply(client: Client, planned: _Sync) -> Outcome:
+    plan = planned.plan
+    for layer in layers(plan.changed()):
+        _store(client, layer, planned.owned)
+    outcome = finish(client, plan, plan.results)
+    errors = outcome.errors()
+    for job in plan.kept:  # Its upstream jobs must no longer start it.
+        try:
+            remaining = retiring.remove(client, job, PauseCause.SYNC)
+        except _REFUSED as error:
+            errors.append(f"{job.name} was not removed: {error}")
+            continue
+        if remaining is not None and remaining.active_run_count:
+            outcome.run_counts[job.name] = remaining.active_run_count
+    if errors:
+        raise SyncError(errors, partial=True)
+    return outcome
+
+
+def _store(client: Client, documents: Sequence[Document], owned: Mapping[str, Job]) -> None:
     for document in documents:
         try:
             _store_one(client, document.job, owned.get(document.name))
@@ -440,31 +291,42 @@ def _store_one(client: Client, job: Job, before: Job | None) -> None:
         _store_one(client, job, None)  # The cluster has just completed its deletion.
 
 
-def _reinstate_all(client: Client, plan: _Plan) -> Iterator[str]:
-    """Brings back the retired jobs that are declared again, and yields their names."""
-    documents = {each.name: each for each in plan.documents}
-    for name in plan.returning():
-        try:
-            if reinstate(client, name, *DEPLOYS):
-                yield name
-        except NotFound:  # The cluster has just completed its deletion.
-            _store(client, [documents[name]], {})
-            yield name
+# -- reporting
 
 
-def _remove_all(client: Client, obsolete: Sequence[Job]) -> dict[str, int]:
-    """Returns the number of unfinished runs of each job that could not be deleted yet."""
-    paused, errors = {}, []
-    for job in obsolete:
-        try:
-            if (remaining := remove(client, job, PauseCause.SYNC)) and (
-                remaining.active_run_count or not is_paused_by_a_person(job)
-            ):
-                paused[job.name] = remaining.active_run_count
-        except NotFound:
-            pass  # Someone else deleted it.
-        except _REFUSED as error:
-            errors.append(f"{job.name} was not removed: {error}")
-    if errors:
-        raise SyncError(errors, partial=True)
-    return paused
+def _warnings(client: Client, planned: _Sync, outcome: Outcome) -> list[str]:
+    """Those of the deploy, and then the undeclared jobs and runs that the new code cannot run."""
+    code, plan = planned.code, planned.plan
+    warnings = [*plan.warnings, *outcome.warnings]
+    waiting = WaitingRuns(client, code, plan.rollbacks)
+    for name in outcome.run_counts:
+        warnings += waiting.warnings(name)
+    with collecting(None):
+        warnings += OtherJobs(code, planned.owned.values()).warnings(client, waiting)
+    return [*warnings, *code.warnings]
+
+
+def _report(client: Client, planned: _Sync, outcome: Outcome, *, dry_run: bool) -> SyncReport:
+    plan = planned.plan
+    changed = plan.changed()
+    created = dict.fromkeys(document.name for document in plan.created())
+    resumed, deleted = outcome.names("resume"), outcome.names("delete")
+    touched = {*resumed, *(document.name for document in changed)}
+    at_stake = {*deleted, *outcome.run_counts}
+    return SyncReport(
+        app=planned.code.app,
+        dry_run=dry_run,
+        created=tuple(created),
+        updated=tuple(each.name for each in changed if each.name not in created),
+        unchanged=tuple(sorted({each.name for each in plan.documents} - touched)),
+        resumed=tuple(resumed),
+        deleted=tuple(deleted),
+        kept=tuple(job.name for job in plan.kept),
+        paused=outcome.run_counts,
+        losses={name: each for name, each in plan.lost.items() if name in at_stake},
+        diff=tuple(planned.diff),
+        renames=tuple(planned.renames),
+        notes=tuple(plan.notes),
+        warnings=tuple(_warnings(client, planned, outcome)),
+        next_runs=plan.outlooks.next_runs(client, changed, dry_run=dry_run),
+    )

@@ -15,25 +15,12 @@ QUEUE_JOBS_MAX = 1_000
 NAMESPACES_MAX = 20
 
 
-def is_stopped(client: Client, namespace: str, queue: str) -> bool:
-    """Whether the namespace or the queue is paused, as it is during a rollback."""
-    scopes = (namespace, QueueKind.NAMESPACE), (queue, QueueKind.QUEUE)
-    return any(_is_paused(client, *scope) for scope in scopes)
-
-
-def removal_warnings(client: Client, removed: Iterable[Job]) -> Iterator[str]:
-    """Names the step for the waiting runs of the jobs that a rollback could not delete.
-
-    Args:
-        removed: the jobs as they were before this deploy.
-    """
-    by_route: dict[tuple[str, str], set[str]] = {}
-    for job in removed:
-        if not job.held:
-            by_route.setdefault((job.name.partition("/")[0], job.queue), set()).add(job.name)
-    for (namespace, queue), jobs in by_route.items():
-        if not is_stopped(client, namespace, queue):
-            continue
+def removal_warnings(client: Client, removed: Iterable[str]) -> Iterator[str]:
+    """Names the step for the waiting runs of jobs that were removed during a pause, and stay."""
+    by_namespace: dict[str, set[str]] = {}
+    for name in removed:
+        by_namespace.setdefault(name.partition("/")[0], set()).add(name)
+    for namespace, jobs in by_namespace.items():
         found = [each for each in _survey(client, namespace).jobs if each.removed]
         found = [each for each in found if each.job in jobs]
         step = f"run: tocsin job reconcile {namespace}/"
@@ -54,7 +41,7 @@ def job_resume_warnings(client: Client, job: Job) -> list[str]:
 
 def resume_warnings(client: Client, name: str, kind: QueueKind) -> list[str]:
     """The same for a namespace or a queue."""
-    if not _is_paused(client, name, kind):
+    if not is_paused(client, name, kind):
         return []
     if kind is QueueKind.NAMESPACE:
         return _of_namespace(name, _survey(client, name))
@@ -114,7 +101,7 @@ def _survey(client: Client, parent: str) -> Reconciliation:
         return Reconciliation()
 
 
-def _is_paused(client: Client, name: str, kind: QueueKind) -> bool:
+def is_paused(client: Client, name: str, kind: QueueKind) -> bool:
     try:
         return client.get_queue(name, kind).paused
     except ApiError:

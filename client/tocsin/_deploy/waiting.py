@@ -1,20 +1,20 @@
 """Checks an application's new code against the runs that already wait for it."""
 
 import json
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from functools import cache, partial
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, starmap
 from typing import Any
 
 from tocsin._advice import counted
-from tocsin._deploy.undo import is_stopped
-from tocsin._owner_labels import SIGNATURE_LABEL
+from tocsin._deploy.code import Code
+from tocsin._deploy.rollbacks import Rollbacks
+from tocsin._deploy.undo import is_paused
+from tocsin._owner_labels import APP_LABEL, SIGNATURE_LABEL
 from tocsin._signature import Parameters
-from tocsin._specs.job_code import Declaration
 from tocsin._specs.job_diff import stored_job
 from tocsin.errors import NotFound
 from tocsin.params import Param
-from tocsin.types import Job, Run, RunState
+from tocsin.types import Job, QueueKind, Run, RunState
 lazy from tocsin.client import Client
 
 RUNS_MAX = 1_000  # checked for each job; reading the arguments of a run takes one call
@@ -28,18 +28,13 @@ _Problems = dict[str, list[Run]]
 
 
 class WaitingRuns:
-    """Names the runs that the new code cannot take, and how to save them.
+    """Names the runs that the new code cannot take, and how to save them."""
 
-    Args:
-        handlers: The names of all the handlers that the new code has.
-    """
-
-    def __init__(
-        self, client: Client, declarations: Sequence[Declaration], handlers: Collection[str]
-    ) -> None:
-        self._client, self._handlers = client, handlers
-        self._is_stopped = cache(partial(is_stopped, client))
-        self._functions = {each.document.job.handler: each.parameters for each in declarations}
+    def __init__(self, client: Client, code: Code, rollbacks: Rollbacks) -> None:
+        self._client = client
+        self._handlers = code.handlers
+        self._functions = code.functions
+        self._rollbacks = rollbacks
 
     def of_declared(self, stored: Job, job: Job, *, force: bool) -> tuple[list[str], list[str]]:
         """The errors and the warnings for a declared job. Call it before storing the job.
@@ -58,7 +53,7 @@ class WaitingRuns:
             if problem := _misfit_after_edit(self._functions[job.handler], run, stored, job):
                 problems.setdefault(problem, []).append(run)
         is_new = is_changed and not all(starmap(_was_refused, problems.items()))
-        if is_new and not (force or self._is_stopped(job.name.partition("/")[0], stored.queue)):
+        if is_new and not (force or self._rollbacks.includes(job.name)):
             return list(_lines(job.name, problems, _refusal)), warnings
         return [], [*warnings, *_lines(job.name, problems, _consequence)]
 
@@ -74,14 +69,22 @@ class WaitingRuns:
         yield from _lines(job, unfit, _fix)
         unserved: _Problems = {}
         for run in runs:
-            is_served = run.handler in self._functions or run.handler in self._handlers
             # A rollback holds and lists them.
-            if not (is_served or self._is_stopped(job.partition("/")[0], run.queue)):
+            if run.handler not in self._handlers and not self._rollbacks.includes(job):
                 unserved.setdefault(f"it has no handler {run.handler}", []).append(run)
         fix = "they run while an old worker has it, and are otherwise listed as undone"
-        if unserved and (stored := stored_job(self._client, job)) is not None and stored.held:
+        if unserved and self._will_be_held(job):
             fix = "the job is held, so they wait with their input"
         yield from _lines(job, unserved, lambda _: fix)
+
+    def _will_be_held(self, name: str) -> bool:
+        """The cluster also holds a job that a deploy retires while its queue is paused."""
+        job = stored_job(self._client, name)
+        if job is None:
+            return False
+        if job.held or job.paused or APP_LABEL not in job.labels:
+            return job.held
+        return is_paused(self._client, job.queue, QueueKind.QUEUE)
 
     def _waiting(self, job: str) -> tuple[list[Run], list[str]]:
         """The runs to check, and a warning if there are more."""

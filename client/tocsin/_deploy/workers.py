@@ -1,11 +1,10 @@
 """Warns when no worker offers a job's handler, which would otherwise show only as a late run."""
 
-from collections.abc import Iterable
-from dataclasses import replace
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
+from tocsin._deploy.stranded import first_names
 from tocsin.errors import ApiError
-from tocsin.workers.celery import HANDLER as CELERY_HANDLER
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.notify_payload import HANDLER as NOTIFY_HANDLER
 from tocsin.workers.notify_payload import QUEUE as NOTIFY_QUEUE
@@ -13,7 +12,8 @@ from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
 lazy from tocsin.client import Client
 lazy from tocsin.types import Job, Run
 
-CHECKED_MAX = 20  # pairs of a queue and a handler; each costs a call
+CELERY_HANDLER = "celery"  # as in tocsin.workers.celery, which would load the whole worker
+CHECKED_MAX = 20  # queues of one deploy; each costs a call
 SAMPLED_MAX = 100  # jobs of one queue
 HANDLERS_NAMED = 4
 
@@ -33,22 +33,40 @@ def missing_worker(client: Client, job: Job | Run, *, options: str = "") -> str:
     Args:
         options: options that the built-in worker needs for this job, with a leading space.
     """
+    return next(_missing_on(client, job.queue, [job.handler], options), "")
+
+
+def missing_workers(client: Client, jobs: Iterable[Job]) -> list[str]:
+    """Such messages for many jobs, whose queues are filled in."""
+    handlers: dict[str, set[str]] = {}
+    for job in jobs:
+        handlers.setdefault(job.queue, set()).add(job.handler)
+    checked = islice(handlers.items(), CHECKED_MAX)
+    return [line for queue, names in checked for line in _missing_on(client, queue, names)]
+
+
+def _missing_on(
+    client: Client, queue: str, handlers: Iterable[str], options: str = ""
+) -> Iterator[str]:
+    """A message for each built-in handler that no worker offers, and one for all the others."""
     try:
         with client._optional():
-            workers = client.list_workers(queue=job.queue)
+            workers = client.list_workers(queue=queue)
     except ApiError:
-        return ""  # the command succeeded; a failed advisory check must not fail it
-    if any(job.handler in each.handlers and job.queue in each.queues for each in workers):
-        return ""
-    if job.handler in _IN_DEV and client._is_dev():
-        return ""  # It adds the queue to its own workers within seconds.
-    missing = f"no worker offers handler {job.handler} on queue {job.queue} yet"
-    if job.handler in _BUILT_IN:
-        command, queue = _BUILT_IN[job.handler]
-        command += options if job.queue == queue else f"{options} --queue {job.queue}"
-        needs = " with a worker's credential" if _lacks_role(client, job.queue) else ""
-        missing += f"; start one{needs}: {command}"
-    return missing
+        return  # A failed advisory check must not fail the command.
+    offered = {name for each in workers if queue in each.queues for name in each.handlers}
+    missing = sorted(set(handlers) - offered)
+    for handler in filter(_BUILT_IN.__contains__, missing):
+        if handler in _IN_DEV and client._is_dev():
+            continue  # It adds the queue to its own workers within seconds.
+        command, usual_queue = _BUILT_IN[handler]
+        command += options if queue == usual_queue else f"{options} --queue {queue}"
+        needs = " with a worker's credential" if _lacks_role(client, queue) else ""
+        advice = f"start one{needs}: {command}"
+        yield f"no worker offers handler {handler} on queue {queue} yet; {advice}"
+    if others := [handler for handler in missing if handler not in _BUILT_IN]:
+        noun = "handler" if len(others) == 1 else "handlers"
+        yield f"no worker offers {noun} {first_names(others)} on queue {queue} yet"
 
 
 def may_serve(roles: Iterable[str], queue: str) -> bool:
@@ -79,13 +97,3 @@ def workers_for(client: Client, queue: str) -> str:
         else f"start a worker that offers {handler} on queue {queue}"
         for handler in islice(dict.fromkeys(job.handler for job in jobs), HANDLERS_NAMED)
     )
-
-
-def missing_workers(client: Client, jobs: Iterable[tuple[Job, str]]) -> list[str]:
-    """The message of `missing_worker` for each distinct handler and queue of (job, queue)."""
-    samples = {(queue, job.handler): job for job, queue in jobs}
-    found = (
-        missing_worker(client, replace(job, queue=queue))
-        for (queue, _), job in islice(samples.items(), CHECKED_MAX)
-    )
-    return list(filter(None, found))

@@ -11,7 +11,7 @@ from tocsin import _values
 from tocsin._input.documents import Parsed
 from tocsin._input.tree import Fault, Node, matching_key
 from tocsin._mistakes import Mistake
-from tocsin._owner_labels import APP_LABEL
+from tocsin._owner_labels import APP_LABEL, BYPASSED_LABEL, LABELS_MAX
 from tocsin._signature import Parameters
 from tocsin._specs import fixed_parts, job_params
 from tocsin._specs.job_data import in_namespace, take_schedules, text_of
@@ -115,6 +115,16 @@ def read(
         job = replace(job, latest_only=False)
     document = Document(where, job, parsed.node, mistakes)
     return Declaration(document, parameters, warnings, assumes_utc)
+
+
+def with_bypassed_decorator(declaration: Declaration, problem: str) -> Declaration:
+    """Adds that mistake, and the label by which a later deploy knows that it is not new."""
+    document = declaration.document
+    job = document.job
+    if len(job.labels) < LABELS_MAX - 1:  # A sync adds the application's label.
+        job = replace(job, labels={**job.labels, BYPASSED_LABEL: "true"})
+    mistakes = (*document.mistakes, Fault("", problem, mistake=Mistake.DECORATOR))
+    return replace(declaration, document=replace(document, job=job, mistakes=mistakes))
 
 
 def _needs_every_time(job: Job, code: CodeType) -> bool:

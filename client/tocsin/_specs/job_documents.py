@@ -103,6 +103,10 @@ class Document:
         """Full name of the job."""
         return full_name(self.job.name)
 
+    def mistake_warnings(self) -> list[str]:
+        """Its mistakes, for a command that does not refuse them."""
+        return [f"{self.where}: {each}" for each in self.mistakes]
+
     def explain(self, message: str) -> str:
         """Replaces the API paths in an error from the cluster with the file's keys and lines."""
 
@@ -256,6 +260,11 @@ def cycles(documents: Sequence[Document]) -> list[Fault]:
 def full_name(name: str) -> str:
     """The name of a job with its namespace."""
     return name if "/" in name else f"default/{name}"
+
+
+def namespace_of(name: str) -> str:
+    """The namespace in a job's full name."""
+    return name.partition("/")[0]
 
 
 def comes_after(job: Job) -> list[str]:

@@ -1,7 +1,7 @@
 """`tocsin crontab`: turns crontabs into jobs, with a plan first.
 
-What a line means is decided by `tocsin.crontab`; this module asks the cluster what each job would
-change, prints the plan, and applies it.
+What a line means is decided by `tocsin.crontab`, and what a deploy may do by `tocsin._deploy`. This
+module names the jobs, stores them, and prints the plan.
 """
 
 import contextlib
@@ -18,22 +18,26 @@ from typing import Any
 
 import click
 
-from tocsin._deploy.owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
-from tocsin._deploy.removals import owes_work
-from tocsin._deploy.stranded import review_edits
+from tocsin._deploy import plan as deploy
+from tocsin._deploy.batches import validate_all
+from tocsin._deploy.outcome import Outcome, finish, predict
+from tocsin._deploy.team import team_jobs, with_queues_kept
 from tocsin._imports.report import LEASE
 from tocsin._input.files import folder_entries, read_text, source_name
+from tocsin._input.tree import Node
 from tocsin._losses import Losses, kept_suffix, losses_json, suffix, total
 from tocsin._scripts import CRONTAB_LABEL
-from tocsin._specs import losses
+from tocsin._specs.job_documents import Document, namespace_of
 from tocsin._specs.job_masking import masked_command
 from tocsin._specs.times import known_zone, zone_name
+from tocsin._transport.partial import collecting
 from tocsin.cli import _complete, _output
-from tocsin.cli._files import BadInput, file_errors
+from tocsin.cli._files import BadInput, file_errors, warn
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import DURATION, usage_errors
 from tocsin.crontab import DIFFERENCES_FROM_CRON, Entry, Plan, machine_zone, parse_crontab
+from tocsin.crontab._edits import edited
 from tocsin.crontab._machine import (
     current_user,
     insecure_reason,
@@ -48,12 +52,13 @@ from tocsin.errors import (
     ConfigError,
     DeadlineExceeded,
     InvalidArgument,
+    NotAllowed,
     NotFound,
     OutcomeUnknown,
     Unavailable,
 )
 from tocsin.schedule import Cron
-from tocsin.types import Applied, Job, PauseCause, RetryPolicy
+from tocsin.types import Job, JobResult, PauseCause, RetryPolicy
 from tocsin.workers.shell_payload import HANDLER
 lazy from tocsin.client import Client
 
@@ -66,6 +71,17 @@ FOLDER_LABEL = "crontab-folder"  # Finds the jobs of a file that was removed fro
 _CRON_D_NAME = re.compile(r"[A-Za-z0-9_-]+")
 
 EXIT_REFUSED = 4
+
+
+def _needed(job: str, follower: str) -> str:
+    return (
+        f"--prune would delete {job}, but {follower} runs after it; keep its line as it was, or "
+        "import without --prune and change the dependency first"
+    )
+
+
+# An edited line is a new job, and so no rename. `_check_prune` refuses an empty crontab.
+_SOURCE = deploy.Source(cause=PauseCause.PRUNE, needed=_needed)
 
 
 @click.group()
@@ -91,7 +107,6 @@ class _Step:
         "unknown"  # create, update, no change, refused; unknown: the cluster was not asked
     )
     why: str = ""
-    is_retired: bool = False  # an earlier prune removed its job, which the import brings back
 
 
 @crontab.command("import", short_help="Create a job for each crontab entry.")
@@ -126,13 +141,18 @@ class _Step:
     show_default=True,
     help="How long a command survives a cluster outage.",
 )
-@click.option("--namespace", default="default", show_default=True, help="Namespace for the jobs.")
+@click.option(
+    "--namespace",
+    metavar="NAME",
+    shell_complete=_complete.namespaces,
+    help="Namespace for the jobs.  [default: a team's credential's own, or else default]",
+)
 @click.option(
     "--queue",
     default="",
     metavar="NAME",
     shell_complete=_complete.queues,
-    help="Queue for the jobs.  [default: default]",
+    help="Queue for the jobs.  [default: a team's only queue, or else default]",
 )
 @click.option("--prune", is_flag=True, help="Delete jobs whose entries are no longer in the file.")
 @click.option(
@@ -164,6 +184,8 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
         raise click.UsageError("--offline needs --dry-run")
     if options["all_users"] and options["user"]:
         raise click.UsageError("--all-users and --user cannot be used together")
+    is_named = options["namespace"] is not None
+    options["namespace"] = options["namespace"] if is_named else "default"
     plans: list[Plan] = []
     steps: list[_Step] = []
     scopes: list[tuple[str, str]] = []
@@ -191,45 +213,118 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
     with contextlib.ExitStack() as stack:
         try:
             client = stack.enter_context(settings.client())
-            stored = _imported(client, scopes, options["namespace"])
-            _keep_names(client, steps, stored, options["namespace"])
-            for step in steps:
-                _ask(client, step)
+            if not is_named:
+                options["namespace"] = _implied_namespace(client, steps, scopes)
+            plan, gone = _plan_deploy(client, steps, scopes, options)
         except (ApiError, ConfigError) as error:
             # Show the parsed lines before reporting the error.
             _print_plan(settings, plans, steps)
             if options["dry_run"] and isinstance(error, ConfigError | Unavailable):
                 _output.note("note: add --offline for a dry run without a cluster")
+            if isinstance(error, NotAllowed) and not is_named:
+                _output.note("note: to import into another namespace, pass --namespace")
             raise
-        planned = {step.job.name for step in steps}
-        gone = [name for name in stored if name not in planned]
-        pruned = list(map(client.get_job, gone)) if options["prune"] else []
-        for job in filter(is_paused_by_a_person, pruned):
-            _output.note(f"warning: {kept_line(job)}")
-            gone.remove(job.name)
-        pruned = [job for job in pruned if not is_paused_by_a_person(job)]
-        lost = losses.of_jobs(client, pruned, keep=True)
-        refused = _refusals(plans, steps)
-        done = not options["dry_run"] and (options["partial"] or not refused)
+        if plan.refusals:
+            raise BadInput("\n".join(plan.refusals))
+        # The reader's own warnings are printed with their lines.
+        known = {each.message for crontab in plans for each in crontab.warnings}
+        warn(each for each in plan.warnings if not any(message in each for message in known))
+        done = not options["dry_run"] and (options["partial"] or not _refusals(plans, steps))
         if done:
-            in_plan = {each.message for plan in plans for each in plan.warnings}
-            for applied in _store(client, steps):
-                for warning in review_edits(client, [applied]):
-                    if not any(message in warning for message in in_plan):
-                        _output.note(f"warning: {warning}")
-            for step in steps:
-                if step.is_retired:
-                    reinstate(client, step.job.name, PauseCause.PRUNE)
-            retired = [job.name for job in pruned if remove(client, job, PauseCause.PRUNE)]
-        else:
-            retired = [job.name for job in pruned if owes_work(job, lost[job.name])]
-        for name in retired:
-            verb = "retired" if done else "would retire"
-            _output.note(f"{verb} {name} until its work is done{kept_suffix(lost.pop(name))}")
-            gone.remove(name)
+            _store(client, steps)
+        outcome = finish(client, plan, plan.results) if done else predict(client, plan)
+        _note_outcome(client, plan, outcome, done=done)
         _note_old_mail(client, steps, options["namespace"])
-        note_schedules(client, (step.job for step in steps if step.action in {"create", "update"}))
+    if options["prune"]:
+        gone = outcome.names("delete")
+    lost = {name: plan.lost[name] for name in outcome.names("delete")}
     _finish(settings, plans, steps, gone, options, lost=lost, done=done)
+    if outcome.errors():
+        click.get_current_context().exit(1)
+
+
+def _implied_namespace(
+    client: Client, steps: Sequence[_Step], scopes: Sequence[tuple[str, str]]
+) -> str:
+    """Moves the steps to the credential's namespace, and returns it.
+
+    Raises:
+        BadInput: Only another namespace has jobs of these lines, which would then run twice.
+    """
+    namespace = client._own_namespace() or "default"
+    for step in steps:
+        step.job = replace(step.job, name=f"{namespace}/{step.job.name.partition('/')[2]}")
+    imported = _imported(client, scopes, namespace)
+    here = {(label, digest_of(name)) for name, label in imported.items()}
+    lines = {(step.job.labels[LABEL], digest_of(step.job.name)) for step in steps}
+    known_files = {label for label, _ in here & lines}
+    new = {(label, digest) for label, digest in lines if label not in known_files}
+    if not new:
+        return namespace
+    with collecting(None):  # A shard that does not answer may have them.
+        everywhere = _imported(client, scopes, "")
+    for name, label in everywhere.items():
+        if (label, digest_of(name)) in new:
+            raise BadInput(
+                f"a line of this crontab is already the job {name}, and would run twice. To update "
+                f"that import, pass --namespace {namespace_of(name)}. For a second copy, pass "
+                f"--namespace {namespace}"
+            )
+    if namespace != "default":
+        _output.note(
+            f"note: the jobs go to {namespace}, the only namespace that this credential can see; "
+            "if someone has imported these lines into another, delete those jobs"
+        )
+    return namespace
+
+
+def _plan_deploy(
+    client: Client,
+    steps: Sequence[_Step],
+    scopes: Sequence[tuple[str, str]],
+    options: Mapping[str, Any],
+) -> tuple[deploy.Plan, list[str]]:
+    """Sets the action of each step. Returns the plan, and the jobs whose lines are gone."""
+    stored = _imported(client, scopes, options["namespace"])
+    _keep_names(client, steps, stored, options["namespace"])
+    documents = [_document(step) for step in steps]
+    documents = with_queues_kept(client, documents, team_jobs(client, documents))
+    # An import keeps what cron did, even if that is a known mistake.
+    answers = validate_all(
+        client, documents, lambda count: None, refused=(InvalidArgument,), refuse_mistakes=False
+    )
+    plan = deploy.plan_jobs(client, _SOURCE, documents, answers)
+    for step, document, result in zip(steps, documents, plan.results, strict=True):
+        step.job = document.job
+        step.action = _action(result)
+        step.why = result.message
+    defined = {document.name for document in documents}
+    gone = [name for name in stored if name not in defined]
+    if options["prune"] and plan.is_accepted:
+        jobs = list(map(client.get_job, gone))
+        replaced = edited(jobs, [document.job for document in plan.created()])
+        deploy.plan_removals(client, plan, jobs, replaced=replaced)
+    elif options["prune"] and gone:
+        plan.warnings.append("no job is pruned, because a refused line may be an edit of its own")
+    return plan, gone
+
+
+def _document(step: _Step) -> Document:
+    line = step.entry.line_number
+    return Document(f"{step.source}:{line}", step.job, Node({}, line))
+
+
+def _note_outcome(client: Client, plan: deploy.Plan, outcome: Outcome, *, done: bool) -> None:
+    for name in outcome.names("retire"):
+        verb = "retired" if done else "would retire"
+        _output.note(f"{verb} {name} until its work is done{kept_suffix(plan.lost[name])}")
+    changed = [document.job for document in plan.changed()]
+    note_schedules(client, changed, plan.outlooks.stopped(), warn=False)
+    for note in plan.notes:
+        _output.note(f"note: {note}")
+    warn(outcome.warnings)
+    for error in outcome.errors():
+        _output.note(f"error: {error}")
 
 
 @usage_errors()
@@ -363,44 +458,33 @@ def _keep_names(
         step.job = replace(step.job, name=name or step.job.name)
 
 
-def _ask(client: Client, step: _Step) -> None:
-    try:
-        answer = client.apply_job(step.job, validate_only=True)
-    except InvalidArgument as error:
-        step.action, step.why = "refused", str(error)
-        return
-    step.action = _action(answer)
-    if not answer.created:
-        stored = client.get_job(step.job.name) if answer.changed else answer.job
-        step.is_retired = is_retired(stored, PauseCause.PRUNE)
-
-
-def _store(client: Client, steps: Sequence[_Step]) -> list[Applied]:
+def _store(client: Client, steps: Sequence[_Step]) -> None:
     """Stores all changed jobs, or none: validating one at a time cannot foresee a full quota."""
-    results: list[Applied] = []
+    stored: list[Job] = []
     replaced: dict[str, Job] = {}
     try:
         for step in steps:
             if step.action == "update":
                 replaced[step.job.name] = client.get_job(step.job.name)
             if step.action in {"create", "update"}:
-                results.append(client.apply_job(step.job))
+                stored.append(client.apply_job(step.job).job)
     except Unavailable, OutcomeUnknown, DeadlineExceeded:
         _output.note("note: some lines may have been imported; repeat the command")
         raise
     except ApiError:
-        for job in (each.job for each in results):
+        for job in stored:
             if job.name in replaced:
                 client.apply_job(replace(replaced[job.name], etag=job.etag))
             else:
                 client.delete_job(job.name, cancel_active_runs=True, keep_archived_runs=True)
         _output.note("note: nothing was imported")
         raise
-    return results
 
 
-def _action(applied: Applied) -> str:
-    return "create" if applied.created else "update" if applied.changed else "no change"
+def _action(result: JobResult) -> str:
+    if not result.ok:
+        return "refused"
+    return "create" if result.created else "update" if result.changed else "no change"
 
 
 def _imported(client: Client, scopes: Sequence[tuple[str, str]], namespace: str) -> dict[str, str]:

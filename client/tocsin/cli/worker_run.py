@@ -1,7 +1,6 @@
 """`tocsin worker run`: imports an application's worker and runs it."""
 
 import traceback
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -140,17 +139,5 @@ def _sync_to_dev_node(worker: Worker, settings: Settings) -> None:
     with settings.client() as client:
         grant(client, uses)
         if worker.app is not None or worker._declarations:
-            report = worker.sync(client, allow_empty=True, force=True)
-            # No old worker remains to finish the runs of a removed job.
-            if removed := [name for name in report.paused if name not in report.kept]:
-                for name in removed:
-                    client.delete_job(name, cancel_active_runs=True)
-                report = replace(
-                    report,
-                    deleted=(*report.deleted, *removed),
-                    paused={name: n for name, n in report.paused.items() if name in report.kept},
-                    warnings=tuple(
-                        w for w in report.warnings if w.partition(":")[0] not in removed
-                    ),
-                )
-            click.echo(report)
+            worker._is_for_dev = True
+            click.echo(worker.sync(client, force=True))

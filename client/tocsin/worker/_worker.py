@@ -573,6 +573,7 @@ class Worker(Application):
         Async handlers will run on the event loop that calls this method.
         """
         self._check_startable()
+        self._handlers |= self._served_handlers()
         for handler in self._handlers.values():
             handler.check_importable()
         has_processes = any(handler.in_process for handler in self._handlers.values())

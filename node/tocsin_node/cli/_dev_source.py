@@ -3,32 +3,39 @@
 import contextlib
 import json
 import os
-from collections.abc import Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 
 import click
 
-from tocsin._deploy.batches import refusals, store_all, validate_all
-from tocsin._deploy.stranded import review_edits
+from tocsin._deploy import plan as planning
+from tocsin._deploy.batches import store_all
+from tocsin._deploy.outcome import Outcome, finish
 from tocsin._durable import write_private
 from tocsin._input import files
 from tocsin._losses import suffix
-from tocsin._specs import losses
-from tocsin._specs.job_documents import BadDocuments, Document
+from tocsin._specs.job_diff import stored_job
 from tocsin._transport.dev_folder import FOLDER
 from tocsin.cli import _output
-from tocsin.cli._files import BadInput, list_files, warn
+from tocsin.cli._files import list_files
 from tocsin.cli._grants import grant
-from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli.crontab import import_
-from tocsin.cli.job.files import note_past, read_files, with_full_names
+from tocsin.cli.job import _deploying
+from tocsin.cli.job.files import placed, read_files
 from tocsin.client import Client
-from tocsin.errors import NotFound
-from tocsin.types import Applied
 
 JOB_SUFFIXES = (".yaml", ".yml", ".json")
 LOADED = FOLDER / "loaded.json"  # by job name, the source that last defined it
+
+
+def _needed(job: str, follower: str) -> str:
+    return (
+        f"{job} is no longer defined, but {follower} runs after it; "
+        "define it again, or remove the dependency"
+    )
+
+
+# A developer renames and removes jobs freely, and wants no old runs to remain.
+_DEV_FILES = planning.Source(cause=None, needed=_needed)
 
 
 class Source:
@@ -75,56 +82,42 @@ class Source:
             import_.invoke(ctx)
 
     def _apply(self, client: Client) -> None:
-        read = read_files(list_files([str(self.path)], recursive=True).files, default_cwd=".")
-        read = with_full_names(client, read)
-        if read.faults:
-            raise BadInput(BadDocuments(read.faults).format_message())
-        documents = read.good
+        names = list_files([str(self.path)], recursive=True).files
+        read = read_files(names, default_cwd=".", is_deploy=True)
+        documents = placed(client, read).good
         grant(client, ((each.name, each.job.queue) for each in documents))
-        answers = list(validate_all(client, documents, lambda count: None))
-        if faults := refusals(documents, answers):
-            raise click.ClickException(BadDocuments(faults).format_message())
-        began = datetime.now(UTC)
-        results = list(
-            zip(documents, store_all(client, documents, lambda count: None), strict=True)
-        )
-        for document, result in results:
-            if not result.ok:
-                _output.note(f"error: {document.where}: {document.explain(result.message)}")
-            elif result.created or result.changed:
-                click.echo(f"{'created' if result.created else 'updated'} {document.name}")
-        if self._delete_removed(client, documents):
-            warn(_orphans(client, documents))
-        warn(review_edits(client, (each for each in answers if isinstance(each, Applied))))
-        note_schedules(client, (document.job for document, result in results if result.changed))
-        note_past((document for document, result in results if result.created), began)
+        plan = _deploying.plan_files(client, documents, _DEV_FILES)
+        owners, own = _read_owners(), os.path.relpath(self.path)
+        defined = {document.name for document in documents}
+        undefined = [name for name, owner in owners.items() if owner == own and name not in defined]
+        gone = list(filter(None, (stored_job(client, name) for name in undefined)))
+        if plan.is_accepted:
+            planning.plan_removals(client, plan, gone)
+        _deploying.review(client, plan)
+        _deploying.require_valid(plan)
+
+        outcome = finish(client, plan, store_all(client, documents, lambda count: None))
+        staying = {job.name for job in gone} - set(outcome.names("delete"))
+        owners = {name: owner for name, owner in owners.items() if owner != own}
+        owners |= dict.fromkeys(sorted(defined | staying), own)
+        write_private(LOADED, json.dumps(owners, indent=2).encode(), replace=True)
+        _print_changes(plan, outcome)
+        _deploying.note_outcome(client, plan, outcome, dry_run=False)
         click.echo(_output.safe(f"loaded {self.path}"))
 
-    def _delete_removed(self, client: Client, documents: Sequence[Document]) -> list[str]:
-        """Deletes and returns the jobs that this source last defined, and no longer does."""
-        try:
-            owners: dict[str, str] = dict(json.loads(LOADED.read_bytes()))
-        except FileNotFoundError, ValueError, TypeError:
-            owners = {}
-        own, defined = os.path.relpath(self.path), {document.name for document in documents}
-        removed = [name for name, owner in owners.items() if owner == own and name not in defined]
-        for name, lost in losses.of_jobs(client, removed, keep=True).items():
-            with contextlib.suppress(NotFound):
-                client.delete_job(name, cancel_active_runs=True)
-                click.echo(f"deleted {name}{suffix(lost)}")
-            del owners[name]
-        owners |= dict.fromkeys(sorted(defined), own)
-        write_private(LOADED, json.dumps(owners, indent=2).encode(), replace=True)
-        return removed
+
+def _read_owners() -> dict[str, str]:
+    try:
+        return dict(json.loads(LOADED.read_bytes()))
+    except FileNotFoundError, ValueError, TypeError:
+        return {}
 
 
-def _orphans(client: Client, documents: Sequence[Document]) -> list[str]:
-    """A warning for each job in the files whose upstream job was deleted, as after a rename."""
-    defined = {document.name for document in documents}
-    return [
-        f"{job.name}: {problem.message}"
-        for job in client.list_jobs()
-        if job.name in defined
-        for problem in job.problems
-        if problem.cause == "upstream_deleted"
-    ]
+def _print_changes(plan: planning.Plan, outcome: Outcome) -> None:
+    for result in outcome.results:
+        if result.created or result.changed:
+            click.echo(f"{'created' if result.created else 'updated'} {result.name}")
+    for name in outcome.names("delete"):
+        click.echo(f"deleted {name}{suffix(plan.lost[name])}")
+    for error in (*planning.document_errors(plan.documents, outcome.results), *outcome.errors()):
+        _output.note(f"error: {error}")

@@ -21,8 +21,8 @@ fail_on_warning_option = click.option(
 
 
 def enforce_none(outlooks: Outlooks) -> None:
-    """Prints the objections, and ends the command if it has printed any warning at all."""
-    warn(outlooks.objections())
+    """Ends the command if it has printed any warning at all, or could not check a job."""
+    warn(outlooks.unchecked())
     if count := warning_count():
         found = "1 warning" if count == 1 else f"{count:,} warnings"
         _output.note(f"error: nothing was stored, because of --fail-on-warning and {found}")

@@ -5,8 +5,7 @@ from collections.abc import Sequence
 
 import click
 
-from tocsin._deploy.owners import delete_warnings
-from tocsin._deploy.removals import owes_work
+from tocsin._deploy.owners import delete_warnings, owes_work
 from tocsin._losses import Losses, suffix, total
 from tocsin._specs import losses
 from tocsin._transport import partial

@@ -1,43 +1,24 @@
-"""`tocsin job apply` and `diff`. Their rules are in `tocsin._specs`."""
+"""`tocsin job apply` and `diff`, and the reading of job files. `tocsin._deploy` has their rules."""
 
-import functools
 import json
 import os
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
-from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
 import click
 
-from tocsin._deploy import removals
-from tocsin._deploy.batches import (
-    CHUNK,
-    INVALID_OR_DENIED,
-    refusals,
-    store_all,
-    validate_all,
-)
-from tocsin._deploy.mistakes import Judge
-from tocsin._deploy.outlook import Outlooks
-from tocsin._deploy.stranded import is_edit, review_edits
-from tocsin._deploy.team import (
-    displaced,
-    duplicates,
-    in_own_namespace,
-    is_bare,
-    team_jobs,
-    with_queues_kept,
-)
+from tocsin._deploy.batches import CHUNK, refusals, store_all
+from tocsin._deploy.outcome import Outcome, finish, predict
+from tocsin._deploy.plan import Plan, document_errors, plan_removals
+from tocsin._deploy.team import duplicates, in_own_namespace, is_bare, team_jobs, with_queues_kept
 from tocsin._deploy.upstream import resolved
-from tocsin._deploy.workers import missing_workers
-from tocsin._imports.job_files import instant_text
-from tocsin._imports.report import LABEL as IMPORT_LABEL
 from tocsin._input.files import source_name
 from tocsin._input.tree import Fault
 from tocsin._input.variables import read_variables
 from tocsin._losses import Losses, kept_suffix, losses_json, suffix
-from tocsin._specs.job_diff import Change, change_of
+from tocsin._specs.job_diff import Change
 from tocsin._specs.job_documents import (
     FILE_BYTES_MAX,
     BadDocuments,
@@ -48,7 +29,7 @@ from tocsin._specs.job_documents import (
 )
 from tocsin._specs.job_variables import Variables
 from tocsin._specs.times import shown_duration, shown_instant
-from tocsin.cli import _denials, _output, _stranded, _suggest
+from tocsin.cli import _output
 from tocsin.cli._files import BadInput, note_crontab, read_text, recursive_option, warn
 from tocsin.cli._json import as_json, instant_json
 from tocsin.cli._options import (
@@ -57,43 +38,14 @@ from tocsin.cli._options import (
     pass_settings,
 )
 from tocsin.cli._progress import Progress
-from tocsin.cli._schedule_notes import note_schedules, schedule_warnings
-from tocsin.cli.job import _conflicts, _mistakes, _outlook, _past, _prune
-from tocsin.errors import ApiError, NotAllowed, TocsinError
-from tocsin.schedule import At
-from tocsin.types import Applied, Job, JobResult
+from tocsin.cli.job import _deploying, _mistakes, _outlook, _past, _prune
+from tocsin.errors import TocsinError
+from tocsin.types import JobResult
 lazy from tocsin.client import Client
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 CHANGES_FOUND = 9  # exit code of `job diff`
-PAST_SHOWN = 5  # job names listed in one note
-SUGGESTIONS_MAX = 20  # errors that get a suggested name, which is slow among many jobs
-
-
-@dataclass
-class _Plan:
-    """What `job apply` finds before it changes anything."""
-
-    documents: Sequence[Document]
-    results: list[JobResult] = field(default_factory=list)  # of validating each document
-    edits: list[Applied] = field(default_factory=list)  # the answers that need a review
-    created: list[Applied] = field(default_factory=list)  # the answers for the new jobs
-    obsolete: Sequence[Job] = ()
-    returning: Sequence[str] = ()  # the jobs that only an earlier prune has retired
-    outlooks: Outlooks = field(default_factory=Outlooks)
-    queues: dict[str, str] = field(default_factory=dict)  # by job, with the defaults filled in
-
-
-@dataclass
-class _Outcome:
-    """What `job apply` has done, or in a dry run would do."""
-
-    results: list[JobResult]  # for each document
-    pruned: list[JobResult] = field(default_factory=list)
-    verbs: dict[str, str] = field(default_factory=dict)  # for deleted, retired and resumed jobs
-    lost: dict[str, Losses] = field(default_factory=dict)
-    is_abandoned: bool = False  # nothing was stored, because a document is invalid
 
 
 def files_option(function: Function) -> Function:
@@ -189,151 +141,58 @@ def apply(
     )
     read = read_jobs(settings, files, var, var_file, is_deploy=True)
     has_variables = bool(var or var_file)
-    began = datetime.now(UTC)
     with settings.client() as client:
         with _mistakes.shown_on_error(read):
             documents = _deployed(client, read).good
             _prune.check_namespace(documents, namespace, prune=prune, has_variables=has_variables)
             _note_folders(documents)
-            plan = _plan_of(client, documents, _validated(client, documents))
-        if prune and _all_ok(plan.results):
-            plan.obsolete = _prune.plan(client, documents, namespace, labels, all_owners=all_owners)
-            _refuse_removals(client, plan, allow_empty=allow_empty, force=force)
-        if fail_on_warning and _all_ok(plan.results):
-            warn(_foreseen(client, plan))
+            plan = _deploying.plan_files(client, documents)
+        if prune and plan.is_accepted:
+            gone = _prune.undefined_jobs(
+                client, documents, namespace, labels, all_owners=all_owners
+            )
+            plan_removals(client, plan, gone, allow_empty=allow_empty, force=force)
+        _deploying.review(client, plan)
+        if fail_on_warning and plan.is_accepted:
+            warn(predict(client, plan).warnings)
             _outlook.enforce_none(plan.outlooks)
-        warnings = _plan_warnings(client, plan)
-        if dry_run or _all_ok(plan.results):
-            outcome = _apply_plan(client, plan, dry_run=dry_run, yes=yes)
-            _follow_up(client, plan, outcome, warnings, dry_run=dry_run)
+        is_abandoned = not (dry_run or plan.is_accepted)
+        if is_abandoned:
+            outcome = Outcome(plan.results)
         else:
-            outcome = _Outcome(plan.results, is_abandoned=True)
-    _show_outcome(settings, outcome, plan.outlooks, dry_run=dry_run, prune=prune)
-    _note_outcome(documents, outcome, plan.outlooks, began)
-    if not _all_ok(outcome.results + outcome.pruned):
+            outcome = predict(client, plan) if dry_run else _carry_out(client, plan, yes=yes)
+            _deploying.note_outcome(client, plan, outcome, dry_run=dry_run)
+    rows = outcome.results + outcome.removals
+    refused = [result for result in rows if not result.ok]
+    shown = refused if is_abandoned else rows
+    _show_results(settings, shown, plan, outcome, dry_run=dry_run, prune=prune)
+    for error in (*document_errors(documents, outcome.results), *outcome.errors()):
+        _output.note(f"error: {error}")
+    if is_abandoned:
+        _output.note(f"nothing was stored: {len(refused)} of {len(documents)} jobs are refused")
+    if refused:
         ctx.exit(1)
 
 
-def _all_ok(results: Iterable[JobResult]) -> bool:
-    return all(result.ok for result in results)
+def _carry_out(client: Client, plan: Plan, *, yes: bool) -> Outcome:
+    if not yes:
+        _past.confirm(_past.to_confirm(each.job for each in _deploying.starting(plan)))
+    if plan.obsolete:
+        _prune.confirm(plan, predict(client, plan), yes=yes)
+    results = store_all(client, plan.documents, Progress("stored", len(plan.documents)).advance)
+    return finish(client, plan, results, Progress("pruned", len(plan.obsolete)).advance)
 
 
-def _plan_of(
-    client: Client, documents: Sequence[Document], answers: Iterable[Applied | ApiError]
-) -> _Plan:
-    plan, judge = _Plan(documents), Judge(client)
-    for document, answer in zip(documents, answers, strict=True):
-        plan.results.append(_mistakes.judged(judge, document, answer))
-        if not isinstance(answer, Applied):
-            continue
-        plan.outlooks.add(answer)
-        plan.queues[document.name] = answer.job.queue
-        if answer.created:
-            plan.created.append(answer)
-        if is_edit(answer) or answer.job.warnings or _prune.is_pruned(answer.job):
-            plan.edits.append(answer)
-    plan.returning = _prune.returning(client, plan.edits)
-    plan.outlooks.resume(plan.returning)
-    return plan
-
-
-def _refusals_of(plan: _Plan) -> list[Fault]:
-    pairs = zip(plan.documents, plan.results, strict=True)
-    refused = ((document, result) for document, result in pairs if not result.ok)
-    return [Fault(document.where, document.explain(result.message)) for document, result in refused]
-
-
-def _refuse_removals(client: Client, plan: _Plan, *, allow_empty: bool, force: bool) -> None:
-    _refuse_displacing(plan)
-    if not allow_empty:
-        _prune.refuse_emptying(plan.documents, plan.obsolete)
-    if not force:
-        _prune.refuse_renames(client, plan.obsolete, plan.created)
-
-
-def _refuse_displacing(plan: _Plan) -> None:
-    pairs = zip(plan.documents, plan.results, strict=True)
-    new = (document for document, result in pairs if result.created)
-    if faults := list(displaced(new, plan.obsolete)):
-        raise BadInput(BadDocuments(faults).format_message())
-
-
-def _plan_warnings(client: Client, plan: _Plan) -> list[str]:
-    """Call it before storing, because it reads the jobs that the files replace."""
-    warnings = _conflicts.replaced_by_imports(client, plan.edits)
-    warnings += _conflicts.owned_by_code(client, plan.edits)
-    warnings += _conflicts.of_cron_jobs(client, plan.documents, plan.obsolete)
-    warnings += removals.schedule_warnings(plan.obsolete)
-    return warnings
-
-
-def _foreseen(client: Client, plan: _Plan) -> list[str]:
-    """The warnings that storing the jobs would print, apart from those of their outlooks."""
-    pairs = list(zip(plan.documents, plan.results, strict=True))
-    changed = (document.job for document, result in pairs if result.changed)
-    created = [document for document, result in pairs if result.created]
-    return [
-        *schedule_warnings(client, changed),
-        *review_edits(client, plan.edits, dry_run=True),
-        *_plan_warnings(client, plan),
-        *_late_handovers(created, datetime.now(UTC)),
-    ]
-
-
-def _apply_plan(client: Client, plan: _Plan, *, dry_run: bool, yes: bool) -> _Outcome:
-    """Stores the jobs, and prunes only if all of them were accepted."""
-    results = plan.results
-    if not dry_run:
-        if not yes:
-            pairs = zip(plan.documents, results, strict=True)
-            new = (each.job for each, result in pairs if _will_start(result, plan.outlooks))
-            _past.confirm(_past.to_confirm(new))
-        if plan.obsolete:
-            _prune.confirm(client, plan.obsolete, plan.results, plan.edits, yes=yes)
-        advance = Progress("stored", len(plan.documents)).advance
-        results = store_all(client, plan.documents, advance)
-    if not _all_ok(results):
-        return _Outcome(results)
-    lost = _prune.count(client, plan.obsolete)
-    pruned, verbs = _prune.remove_all(client, plan.obsolete, lost, dry_run=dry_run)
-    return _Outcome(results, pruned, verbs, lost)
-
-
-def _follow_up(
-    client: Client,
-    plan: _Plan,
-    outcome: _Outcome,
-    warnings: list[str],
+def _show_results(
+    settings: Settings,
+    rows: Sequence[JobResult],
+    plan: Plan,
+    outcome: Outcome,
     *,
     dry_run: bool,
+    prune: bool,
 ) -> None:
-    """Resumes the jobs that return after a prune, reviews stranded runs, and prints warnings."""
-    pairs = zip(plan.documents, outcome.results, strict=True)
-    changed = [document for document, result in pairs if result.changed]
-    jobs = [document.job for document in changed]
-    note_schedules(client, jobs, plan.outlooks.stopped())
-    accepted = {result.name for result in outcome.results if result.ok}
-    edits = [each for each in plan.edits if each.job.name in accepted]
-    names = accepted.intersection(plan.returning)
-    returning = [each for each in plan.documents if each.name in names]
-    for name in _prune.resume(client, returning, dry_run=dry_run):
-        outcome.verbs[name] = "resume"
-    _outlook.note_next_runs(plan.outlooks.next_runs(client, changed, dry_run=dry_run))
-    _outlook.note_caveats(plan.outlooks)
-    _stranded.note_stranded(client, edits, dry_run=dry_run)
-    warn(warnings)
-    queued = ((each.job, plan.queues[each.name]) for each in changed)
-    for missing in missing_workers(client, queued):
-        _output.note(missing)
-
-
-def _show_outcome(
-    settings: Settings, outcome: _Outcome, outlooks: Outlooks, *, dry_run: bool, prune: bool
-) -> None:
-    verbs, lost = outcome.verbs, outcome.lost
-    rows = outcome.results + outcome.pruned
-    if outcome.is_abandoned:
-        rows = [result for result in rows if not result.ok]
+    verbs, lost = outcome.verbs, plan.lost
     _output.show_list(
         settings,
         rows,
@@ -348,29 +207,11 @@ def _show_outcome(
             "reason": result.reason,
             "message": result.message,
             **_verbs_json(verbs.get(result.name), lost.get(result.name), prune=prune),
-            **(_outlook.json_of(outlooks, result.name) if result.ok else {}),
+            **(_outlook.json_of(plan.outlooks, result.name) if result.ok else {}),
         },
         name=lambda result: result.name,
         empty="no jobs",
     )
-
-
-def _will_start(result: JobResult, outlooks: Outlooks) -> bool:
-    """Whether a job is new, and is not a finished one that returns."""
-    return result.created and outlooks.fires(result.name)
-
-
-def _note_outcome(
-    documents: Sequence[Document], outcome: _Outcome, outlooks: Outlooks, began: datetime
-) -> None:
-    pairs = list(zip(documents, outcome.results, strict=True))
-    refused = [(document, result) for document, result in pairs if not result.ok]
-    for document, result in refused:
-        _output.note(f"error: {document.where}: {document.explain(result.message)}")
-    if outcome.is_abandoned:
-        _output.note(f"nothing was stored: {len(refused)} of {len(documents)} jobs are refused")
-    else:
-        note_past((each for each, result in pairs if _will_start(result, outlooks)), began)
 
 
 @click.command()
@@ -427,34 +268,38 @@ def diff(
     has_variables = bool(var or var_file)
     with settings.client() as client:
         with _mistakes.shown_on_error(read):
-            read = _deployed(client, read)
-            _prune.check_namespace(read.good, namespace, prune=prune, has_variables=has_variables)
-            answers = list(_validated(client, read.good))
-        plan = _plan_of(client, read.good, answers)
-        if faults := _refusals_of(plan):
-            raise BadInput(BadDocuments(faults).format_message())
-        edits = [each for each in answers if isinstance(each, Applied)]
-        verbs, outlooks = dict.fromkeys(plan.returning, "resume"), plan.outlooks
-        changes = [
-            change_of(client, document.job, answer, fires=outlooks.fires(document.name))
-            for document, answer in zip(read.good, edits, strict=True)
-            if answer.changed or answer.created or answer.job.name in verbs
-        ]
-        lines = [line for change in changes for line in _lines(change, verbs)]
-        if prune:
-            plan.obsolete = _prune.plan(client, read.good, namespace, labels, all_owners=all_owners)
-            _refuse_removals(client, plan, allow_empty=allow_empty, force=force)
-        lost = _prune.count(client, plan.obsolete)
-        for job in plan.obsolete:
-            verbs[job.name] = _prune.verb(job, lost)
-            changes.append(Change(job.name, False, {}, {}, ((), ())))
-            retired = ": retired" if verbs[job.name] == "retire" else ""
-            lines.append(f"- {job.name}{retired}{_prune.caveat(job, lost)}")
-        if fail_on_warning:
-            warn(_foreseen(client, plan))
-        else:
-            _stranded.note_stranded(client, edits, dry_run=True)
-            warn(_plan_warnings(client, plan))
+            documents = _deployed(client, read).good
+            _prune.check_namespace(documents, namespace, prune=prune, has_variables=has_variables)
+            plan = _deploying.plan_files(client, documents)
+        if prune and plan.is_accepted:
+            gone = _prune.undefined_jobs(
+                client, documents, namespace, labels, all_owners=all_owners
+            )
+            plan_removals(client, plan, gone, allow_empty=allow_empty, force=force)
+        _deploying.review(client, plan)
+        _deploying.require_valid(plan)
+        outcome = predict(client, plan)
+        warn(outcome.warnings)
+        changes = _changes(client, plan)
+    _show_changes(settings, changes, plan, outcome, prune=prune)
+    if fail_on_warning:
+        _outlook.enforce_none(plan.outlooks)
+    _deploying.print_notes(plan)
+    if changes:
+        ctx.exit(CHANGES_FOUND)
+
+
+def _changes(client: Client, plan: Plan) -> list[Change]:
+    """One for each job that would be stored or resumed, and an empty one for each removal."""
+    names = {*plan.returning, *(document.name for document in plan.changed())}
+    changes = [plan.change(client, each) for each in plan.documents if each.name in names]
+    return changes + [Change(job.name, False, {}, {}, ((), ())) for job in plan.obsolete]
+
+
+def _show_changes(
+    settings: Settings, changes: Sequence[Change], plan: Plan, outcome: Outcome, *, prune: bool
+) -> None:
+    verbs, lost = outcome.verbs, plan.lost
     if settings.output in ("json", "yaml"):
         _output.show_list(
             settings,
@@ -463,7 +308,7 @@ def diff(
             to_json=lambda each: (
                 _change_json(each)
                 | _verbs_json(verbs.get(each.name), lost.get(each.name), prune=prune)
-                | _outlook.json_of(outlooks, each.name)
+                | _outlook.json_of(plan.outlooks, each.name)
             ),
             name=lambda change: change.name,
             empty="no changes",
@@ -472,43 +317,11 @@ def diff(
         for change in changes:
             click.echo(change.name)
     else:
-        for line in lines:
-            click.echo(_output.safe(line))
+        for change in changes:
+            for line in _lines(change, verbs.get(change.name, ""), lost):
+                click.echo(_output.safe(line))
         if not changes:
             _output.note("no changes")
-    if fail_on_warning:
-        _outlook.enforce_none(outlooks)
-    created = {change.name for change in changes if change.created and outlooks.fires(change.name)}
-    note_past((document for document in read.good if document.name in created), datetime.now(UTC))
-    _outlook.note_caveats(outlooks)
-    if changes:
-        ctx.exit(CHANGES_FOUND)
-
-
-def _answers(
-    client: Client,
-    documents: Sequence[Document],
-    names: Set[str] = frozenset(),
-) -> Iterator[Applied | ApiError]:
-    advance = Progress("validated", len(documents)).advance
-    return validate_all(client, documents, advance, names, refused=INVALID_OR_DENIED)
-
-
-def _validated(client: Client, documents: Sequence[Document]) -> Iterator[Applied | ApiError]:
-    """Yields each answer. If any was a denial, it then reports all errors and raises NotAllowed."""
-    refused: list[tuple[str, ApiError]] = []
-    stored = functools.cache(functools.partial(_suggest.job_names, client))
-    for document, answer in zip(documents, _answers(client, documents), strict=True):
-        if isinstance(answer, ApiError):
-            missing = answer.metadata.get("job") if answer.reason == "JOB_NOT_FOUND" else None
-            if missing and len(refused) < SUGGESTIONS_MAX:
-                names = {*stored(missing.partition("/")[0]), *(each.name for each in documents)}
-                if meant := _suggest.similar_names(missing, sorted(names - {document.name})):
-                    answer.hint = f"did you mean {meant[0]}?"
-            refused.append((str(refusals([document], [answer])[0]), answer))
-        yield answer
-    if any(isinstance(error, NotAllowed) for _, error in refused):
-        _denials.raise_all(refused, "jobs")
 
 
 def _cluster_faults(settings: Settings, read: Documents) -> list[Fault]:
@@ -522,7 +335,7 @@ def _cluster_faults(settings: Settings, read: Documents) -> list[Fault]:
             if any(map(is_bare, read.good)) and (own := client._own_namespace()):
                 names |= {f"{own}/{name.removeprefix('default/')}" for name in names}
             good = with_full_names(client, read).good
-            return refusals(good, _answers(client, good, names))
+            return refusals(good, _deploying.answers(client, good, names))
     except TocsinError:
         return []
 
@@ -539,44 +352,14 @@ def _note_folders(documents: Sequence[Document]) -> None:
         _output.note(f"note: {jobs}: a relative cwd is stored as {path}, so workers need that path")
 
 
-def note_past(new: Iterable[Document], now: datetime) -> None:
-    """Reports new jobs that run at once, as after an export, or that missed their handover."""
-    new = list(new)
-    warn(_late_handovers(new, now))
-    names = [
-        document.name
-        for document in new
-        if not (document.job.exclusions or document.job.start_paused)
-        and any(isinstance(each, At) and each.time <= now for each in document.job.schedules)
-    ]
-    if names:
-        shown = ", ".join(names[:PAST_SHOWN]) + (", ..." if len(names) > PAST_SHOWN else "")
-        _output.note(f"new jobs scheduled in the past run immediately: {shown}")
-
-
-def _late_handovers(new: Sequence[Document], now: datetime) -> Iterator[str]:
-    late: dict[datetime, list[str]] = {}
-    for document in new:
-        starts = [each.start_time for each in document.job.schedules if not isinstance(each, At)]
-        start = min(filter(None, starts), default=now)
-        imported = IMPORT_LABEL in document.job.labels
-        if imported and not document.job.start_paused and all(starts) and start < now:
-            late.setdefault(start, []).append(document.name)
-    for start, names in late.items():
-        shown = ", ".join(names[:PAST_SHOWN]) + (", ..." if len(names) > PAST_SHOWN else "")
-        # Without --again, a backfill omits the times before the job was created.
-        backfill = f"--again --from {instant_text(start)} --to {instant_text(now)}"
-        yield (
-            f"the handover time {shown_instant(start)} has passed for {shown}. If the old "
-            "scheduler is still running, stop it now. If nothing has run since then, "
-            f"`tocsin job backfill JOB {backfill}` runs the times that were missed."
-        )
-
-
-def _lines(change: Change, resumed: Container[str]) -> Iterator[str]:
+def _lines(change: Change, verb: str, lost: Mapping[str, Losses]) -> Iterator[str]:
+    if verb in ("delete", "retire"):
+        retired = ": retired" if verb == "retire" else ""
+        yield f"- {change.name}{retired}{_prune.caveat(verb, lost[change.name])}"
+        return
     yield from change.lines()
-    if change.name in resumed:
-        yield "  (it resumes, because only a prune paused it)"
+    if verb == "resume":
+        yield "  (it resumes, because only a deploy paused it)"
 
 
 def _verbs_json(verb: str | None, lost: Losses | None, *, prune: bool) -> dict[str, Any]:

@@ -1,7 +1,7 @@
 """The `Worker` methods that declare jobs in code and sync them.
 
 Job definitions are read by `tocsin._specs`, which is imported on first use: a worker that has only
-handlers does not load it.
+handlers does not load it. Only a sync loads `tocsin._deploy`.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ import re
 import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
@@ -23,10 +23,10 @@ from tocsin.worker._attempts._attempt import Retry
 from tocsin.worker._declaring import _declared, _decorators, _flask
 from tocsin.worker._declaring._declared import JobFunction
 from tocsin.worker._declaring._lazy_modules import LazyModules
-lazy from tocsin._deploy.mistakes import with_bypassed_decorator
+lazy from tocsin._deploy.code import Code
 lazy from tocsin._deploy.sync import sync
 lazy from tocsin._specs import job_code, job_copies, job_defaults
-lazy from tocsin._specs.job_code import Declaration
+lazy from tocsin._specs.job_code import Declaration, with_bypassed_decorator
 lazy from tocsin._specs.job_defaults import check
 lazy from tocsin.client import AsyncClient, Client, Endpoints
 lazy from tocsin.client._portal import BorrowedPortal
@@ -36,7 +36,9 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 
 _APP_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+_FUNCTION_LIKE = re.compile(r"[a-z][a-z0-9_]{0,62}")  # a job name that a function could have given
 _HANDLER_OPTIONS = ("retry", "timeout", "executor", "interrupt", "grace")
+HANDLERS_MAX = 1_000  # of one worker, as in the nodes
 
 
 @dataclass(frozen=True)
@@ -52,7 +54,7 @@ class Application:
     endpoints: Endpoints
     credentials: str | Path | None
     queues: tuple[str, ...]
-    _handlers: Mapping[str, Any]
+    _handlers: dict[str, Any]
 
     if TYPE_CHECKING:
 
@@ -80,6 +82,8 @@ class Application:
         self._job_defaults = {**(job_defaults or {}), **({"queue": queue} if queue else {})}
         self._declarations: dict[str, Declaration] = {}
         self._registered: dict[str, _Registered] = {}  # by handler name
+        self._named_after_job: dict[str, set[str]] = {}  # the handlers that want each alias
+        self._is_for_dev = False  # set by `tocsin dev`
         self._modules: set[str] = set()  # names of the modules that declared jobs
         self._declaration_errors: list[str] = []
         self._definitions: list[_decorators.Definition] = []  # of handlers
@@ -112,9 +116,10 @@ class Application:
             options: The keys of a job file, such as `cron`, `every`, `tz`, `args` and
                 `max_attempts`, and the options of `add_handler` except `raw`. `name`, which can
                 also be the first argument, defaults to the function's name. `handler` defaults to
-                `APP.FUNCTION`. Without a schedule, the job runs only on demand. `params` can list
-                names, whose types, choices and defaults then come from the function's signature.
-                `parts` can be a function that lists each run's parts.
+                `APP.FUNCTION`, but a job keeps its stored handler if you rename the function and
+                pass its old name as `name`. Without a schedule, the job runs only on demand.
+                `params` can list names, whose types, choices and defaults then come from the
+                function's signature. `parts` can be a function that lists each run's parts.
 
         Raises:
             ValueError: An option is unknown or invalid, or a name is taken.
@@ -190,16 +195,21 @@ class Application:
         if errors:
             raise SyncError(errors)
         doubts = [*unloaded, *self._code_warnings()]
+        code = Code(
+            app=self.app,
+            namespace=self._namespace,
+            declarations=list(map(self._with_decorators_checked, self._declarations.values())),
+            handlers=self._served_handlers(),
+            aliases=self._aliases(),
+            queues=self.queues,
+            warnings=(*self._queue_warnings(), *self._zone_warnings(), *doubts),
+            is_for_dev=self._is_for_dev,
+        )
         with contextlib.ExitStack() as stack:
-            client = client or self._own_client or stack.enter_context(self._new_client())
             return sync(
-                client,
-                self.app,
-                list(map(self._with_decorators_checked, self._declarations.values())),
-                handlers=self._handlers,
-                queues=self.queues,
+                client or self._own_client or stack.enter_context(self._new_client()),
+                code,
                 prune=prune and not unloaded,
-                code_warnings=(*self._queue_warnings(), *self._zone_warnings(), *doubts),
                 fail_on_warning=fail_on_warning,
                 dry_run=dry_run,
                 allow_empty=allow_empty,
@@ -230,6 +240,22 @@ class Application:
             force=force,
             fail_on_warning=fail_on_warning,
         )
+
+    def _aliases(self) -> dict[str, str]:
+        """The handler that each alias stands for. `tocsin._deploy.code` explains aliases.
+
+        A name is no alias if another function has it or wants it, or if there is no room for it.
+        """
+        aliases = {}
+        for alias, (handler, *rivals) in self._named_after_job.items():
+            own = self._handlers[handler]
+            if not rivals and self._handlers.get(alias, own) is own:
+                aliases[alias] = handler
+        return aliases if len(self._handlers.keys() | aliases) <= HANDLERS_MAX else {}
+
+    def _served_handlers(self) -> dict[str, Any]:
+        aliased = {alias: self._handlers[name] for alias, name in self._aliases().items()}
+        return self._handlers | aliased
 
     def _load_for_sync(self) -> list[str]:
         """Returns a warning for each part of the application that could not be loaded."""
@@ -264,7 +290,7 @@ class Application:
         if definition is None or definition.wrapper() is None:
             return declaration
         problem = definition.warning().removeprefix(f"{declaration.document.where}: ")
-        return replace(declaration, document=with_bypassed_decorator(declaration.document, problem))
+        return with_bypassed_decorator(declaration, problem)
 
     def _queue_warnings(self) -> Iterator[str]:
         for declaration in self._declarations.values():
@@ -313,6 +339,7 @@ class Application:
         # distinct when several applications share a queue.
         prefix = f"{self.app}." if self.app else ""
         options = {key: value for key, value in options.items() if value is not None}
+        has_default_handler = "handler" not in options
         name = str(options.setdefault("handler", prefix + function.__name__))
         if "queue" not in options and self.queues and DEFAULT_QUEUE not in self.queues:
             if len(self.queues) > 1:
@@ -342,6 +369,10 @@ class Application:
                 "options; give this job its own handler='...'"
             )
         self._declarations[document.name] = declaration
+        bare_name = document.name.partition("/")[2]
+        could_be_renamed = _FUNCTION_LIKE.fullmatch(bare_name) and bare_name != function.__name__
+        if self.app and has_default_handler and could_be_renamed:
+            self._named_after_job.setdefault(prefix + bare_name, set()).add(name)
         if function.__module__ in sys.modules:
             self._modules.add(function.__module__)
         made = _declared.Triggering(

@@ -1,16 +1,14 @@
 """What a write does about `at` times that have passed and cannot run.
 
-They are refused, except while the job's namespace or queue is paused. A rollback begins with that
-pause, and the definition that it restores was valid when it was first stored.
+They are refused, except in a rollback, whose definition was valid when it was first stored.
 """
 
 from collections.abc import Iterator
 from contextlib import suppress
 
 from tocsin_node.admission import refuse_field
-from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, JobSpec, ScheduleKind, utc_name
-from tocsin_node.core.store.baselines import is_shut
+from tocsin_node.core.rules.by_request.edits import is_rolling_back
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import deletions, surplus, windows
 from tocsin_node.planning.needs import time_text
@@ -22,7 +20,7 @@ def refuse_added(state: State, job: Job, spec: JobSpec, now_ms: int) -> None:
 
     That time would never run, because an edited schedule applies only from the time of the edit.
     """
-    if is_shut(state, job.name, spec.queue):
+    if is_rolling_back(state, job.name):
         return
     for number, time_ms in _added(job, spec, now_ms):
         raise refuse_field(
@@ -34,7 +32,7 @@ def refuse_added(state: State, job: Job, spec: JobSpec, now_ms: int) -> None:
 
 def refuse_missed_deadlines(state: State, name: str, spec: JobSpec, now_ms: int) -> None:
     """Rejects a new job's `at` time that has missed its start deadline. Others run at once."""
-    if spec.start_deadline_ms is None or is_shut(state, name, spec.queue):
+    if spec.start_deadline_ms is None or is_rolling_back(state, name):
         return
     for number, time_ms in _missed(state, name, spec, now_ms):
         late_s = (now_ms - time_ms - jitter_ms(name, spec.jitter_ms)) // 1_000
@@ -47,8 +45,8 @@ def refuse_missed_deadlines(state: State, name: str, spec: JobSpec, now_ms: int)
 
 
 def warnings(state: State, name: str, spec: JobSpec, now_ms: int) -> Iterator[str]:
-    """Names each time that passes only because of a pause, unless the job has already had it."""
-    if not is_shut(state, name, spec.queue):
+    """Names each time that passes only in a rollback, unless the job has already had it."""
+    if not is_rolling_back(state, name):
         return
     job = state.job(name)
     times = _missed(state, name, spec, now_ms) if job is None else _added(job, spec, now_ms)
@@ -67,8 +65,6 @@ def warnings(state: State, name: str, spec: JobSpec, now_ms: int) -> Iterator[st
 
 def _is_reconciled(state: State, job: Job, spec: JobSpec, now_ms: int) -> bool:
     """Whether `job reconcile` decides the time, which a backfill could then run twice."""
-    if state.schema < schemas.RUNS_FOLLOW_EDITS:
-        return False
     return surplus.Surplus(state, job, spec, now_ms=now_ms).is_return
 
 

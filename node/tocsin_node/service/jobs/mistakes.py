@@ -10,7 +10,8 @@ from tocsin._mistakes import Mistake
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
 from tocsin.workers.shell_mistakes import ONLY_COMMENTS, has_only_comments, psql_problem
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import Condition, Job, JobSpec, ScopeKind, namespace_of
+from tocsin_node.core.model import Condition, Job, JobSpec
+from tocsin_node.core.rules.by_request import edits
 from tocsin_node.core.store.counters import PARAM_PLACEHOLDER
 from tocsin_node.core.store.state import State
 
@@ -36,8 +37,7 @@ def warnings(spec: JobSpec, before: JobSpec | None) -> list[str]:
 
 def refuse_new(state: State, name: str, spec: JobSpec) -> None:
     """Raises RequestError for the mistakes that the stored job lacks, except during a rollback."""
-    scopes = (ScopeKind.NAMESPACE, namespace_of(name)), (ScopeKind.QUEUE, spec.queue)
-    if any(gate.paused for gate in filter(None, map(state.gates.get, scopes))):
+    if edits.is_rolling_back(state, name):
         return
     found, stored = _unintended(spec), state.job(name)
     if stored is not None:

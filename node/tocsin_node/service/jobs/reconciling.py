@@ -379,7 +379,7 @@ def _is_finishing(state: State, job: str) -> bool:
 
 
 def _must_keep_checkpoint(state: State, run: Run) -> bool:
-    return bool(run.checkpoint) and not edits.is_namespace_paused(state, run.job)
+    return bool(run.checkpoint) and not edits.is_rolling_back(state, run.job)
 
 
 async def _in_line_order(state: State, job: str, names: list[str], pace: TimeSlice) -> list[str]:

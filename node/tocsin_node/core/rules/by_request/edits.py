@@ -22,7 +22,7 @@ MISFITS = {
 def job_edited(state: State, job: Job, spec: JobSpec) -> None:
     """Precedes a new version of a job, which has the definition `spec`."""
     if state.schema >= schemas.RUNS_FOLLOW_EDITS and not same_for_runs(job.spec, spec):
-        begin(state, job, state.index, is_rollback=is_namespace_paused(state, job.name))
+        begin(state, job, state.index, is_rollback=is_rolling_back(state, job.name))
 
 
 def begin(state: State, job: Job, version: int, *, is_rollback: bool) -> None:
@@ -37,7 +37,12 @@ def begin(state: State, job: Job, version: int, *, is_rollback: bool) -> None:
     state.changed_jobs.setdefault(job.name, job)
 
 
-def is_namespace_paused(state: State, job: str) -> bool:
+def is_rolling_back(state: State, job: str) -> bool:
+    """Whether a write of a job is a rollback, which it is while the job's namespace is paused.
+
+    Only a rollback waives checks and drops checkpoints. The pause of a queue is none, because teams
+    share queues, and an admin's maintenance must not lower their protection.
+    """
     gate = state.namespace_leases.peek(namespace_of(job)).gate
     return gate is not None and gate.paused
 

@@ -151,6 +151,20 @@ def could_keep_definition(state: State, run: Run) -> bool:
     return _has_begun(state, job, run)
 
 
+def would_lose_checkpoint(state: State, edited: Job, run: Run) -> bool:
+    """Whether a rollback would drop a run's checkpoint, if its job became `edited`.
+
+    It predicts `_decide`. A running attempt keeps its checkpoint, but the next one would lack it.
+    """
+    if not _is_bound_by_checkpoint(state, run, edited.spec):
+        return False
+    if run.origin.child is not None:
+        parent = children.awaiting(state, run)
+        return parent is None or not _is_exempt(state, edited, parent)
+    is_held = _is_split_otherwise(state, edited, run) or input_misfit(state, run, edited.spec)
+    return not (is_held or _is_exempt(state, edited, run))
+
+
 def _is_bound_by_checkpoint(state: State, run: Run, spec: JobSpec) -> bool:
     """Whether a run has a checkpoint that another handler or input may not understand."""
     return bool(run.checkpoint) and _has_other_work(state, run, spec)

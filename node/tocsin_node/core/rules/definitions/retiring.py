@@ -66,7 +66,8 @@ def is_routine(run: Run) -> bool:
 def retire(state: State, job: Job) -> None:
     """Marks the pause of a job that a deploy has just removed, and drops its latest-only rows.
 
-    A rollback begins with a pause of the namespace or queue. Nothing of the job may run after it.
+    If its namespace is paused, as in a rollback, nothing of the job may run after that pause. The
+    pause of its queue has the same effect, which old journals depend on.
     """
     pause = replace(state.pauses[job.name], retired_ms=state.time_ms)
     if is_shut(state, job.name, job.template.queue):

@@ -1,0 +1,213 @@
+"""Every source of a deploy treats a situation in the same way, in a dry run and for real."""
+
+import json
+import shlex
+from pathlib import Path
+from typing import NamedTuple
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from tocsin import Job, SyncError, Worker
+from tocsin.cli import cli
+from tocsin.cli._options import Settings
+from tocsin.testing import Cluster
+from tocsin_node.cli import _dev_source
+
+HOURLY, DAILY = "0 * * * *", "0 3 * * *"
+STOPS = "is a scheduled job that is no longer defined, so it stops running"
+
+
+class Deployed(NamedTuple):
+    is_accepted: bool
+    output: str
+
+    def lines(self, kind, text):
+        lines = self.output.splitlines()
+        return [line for line in lines if line.startswith(f"{kind}: ") and text in line]
+
+
+class Team:
+    """Deploys jobs, which are cron expressions by name, to the namespace `shop`."""
+
+    def __init__(self, cluster, client):
+        self.cluster, self.client = cluster, client
+
+    def invoke(self, command, words=(), stdin=None, accepted=(0,)):
+        settings = Settings(open_client=lambda _: self.cluster.sync_client())
+        result = CliRunner().invoke(command, words, stdin, obj=settings, catch_exceptions=False)
+        return Deployed(result.exit_code in accepted, result.output)
+
+    def sync(self, jobs, *, dry_run):
+        worker = Worker(app="shop", namespace="shop")
+        for name, cron in jobs.items():
+            worker.job(name, cron=cron, handler=name)(lambda: None)
+        try:
+            return Deployed(True, str(worker.sync(self.client, dry_run=dry_run)))
+        except SyncError as error:
+            return Deployed(False, str(error))
+
+    def apply(self, jobs, *, dry_run):
+        line = "job apply -f - --prune --namespace shop --yes" + " --dry-run" * dry_run
+        return self.invoke(cli, shlex.split(line), job_file(jobs))
+
+    def diff(self, jobs, *, dry_run):
+        if not dry_run:
+            return self.apply(jobs, dry_run=False)
+        line = "job diff -f - --prune --namespace shop"
+        return self.invoke(cli, shlex.split(line), job_file(jobs), accepted=(0, 9))
+
+    def crontab(self, jobs, *, dry_run):
+        line = "crontab import - --tz UTC --namespace shop --prune" + " --dry-run" * dry_run
+        text = "".join(f"{cron} /bin/echo {name}\n" for name, cron in jobs.items())
+        return self.invoke(cli, shlex.split(line), text)
+
+    def dev(self, jobs, *, dry_run):
+        path = Path("jobs.json")
+        path.write_text(job_file(jobs))
+        return self.invoke(
+            click.command()(lambda: _dev_source.Source(path, None).load(self.client))
+        )
+
+    def stored(self):
+        return {job.name: job.etag for job in self.client.list_jobs()}
+
+    def name_of(self, word):
+        (name,) = (name for name in self.stored() if word in name)
+        return name
+
+
+def job_file(jobs):
+    documents = [
+        {"job": f"shop/{name}", "handler": name, "cron": cron} for name, cron in jobs.items()
+    ]
+    return json.dumps(documents)
+
+
+@pytest.fixture
+def team(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    _dev_source.LOADED.parent.mkdir()
+    monkeypatch.setattr(_dev_source, "grant", lambda *_: None)  # The cluster has no access control.
+    with Cluster.embedded(now="2027-01-01T00:30:00Z") as cluster, cluster.sync_client() as client:
+        yield Team(cluster, client)
+
+
+class Way:
+    """One source, in a dry run or for real."""
+
+    def __init__(self, team, source, dry_run):
+        self._team, self._deploy, self._dry_run = team, getattr(team, source), dry_run
+
+    def prepare(self, **jobs):
+        assert self._deploy(jobs, dry_run=False).is_accepted
+
+    def deploy(self, **jobs):
+        """Checks that the jobs change exactly if a real deploy is accepted."""
+        before = self._team.stored()
+        deployed = self._deploy(jobs, dry_run=self._dry_run)
+        has_changed = self._team.stored() != before
+        assert has_changed == (deployed.is_accepted and not self._dry_run), deployed.output
+        return deployed
+
+
+WAYS = "sync", "sync dry", "apply", "apply dry", "diff dry", "crontab", "crontab dry", "dev"
+
+
+@pytest.fixture(params=WAYS)
+def way(request, team):
+    source, _, dry = request.param.partition(" ")
+    return Way(team, source, dry_run=bool(dry))
+
+
+def follow(team, upstream, name):
+    labels = {"tocsin.owner": "user"}
+    team.client.apply_job(Job(name=name, handler="report", after=[upstream], labels=labels))
+
+
+def test_removing_a_job_with_a_follower_in_its_namespace_is_refused(team, way):
+    way.prepare(load=HOURLY, other=DAILY)
+    follow(team, team.name_of("load"), "shop/report")
+    deployed = way.deploy(other=DAILY)
+    assert not deployed.is_accepted
+    assert "but shop/report runs after it" in deployed.output
+
+
+def test_a_follower_in_another_namespace_gets_a_warning(team, way):
+    way.prepare(load=HOURLY, other=DAILY)
+    load = team.name_of("load")
+    follow(team, load, "elsewhere/report")
+    deployed = way.deploy(other=DAILY)
+    assert deployed.is_accepted
+    assert deployed.lines("warning", "elsewhere/report") == [
+        f"warning: this deploy removes {load}, but elsewhere/report runs after it"
+    ]
+
+
+def test_an_uneven_cron_step_gets_a_warning(way):
+    deployed = way.deploy(odd="*/45 * * * *")
+    assert deployed.is_accepted
+    assert len(deployed.lines("warning", "the last interval is 15 minutes")) == 1
+
+
+def test_removing_a_scheduled_job_gets_a_warning(team, way):
+    way.prepare(load=HOURLY, other=DAILY)
+    load = team.name_of("load")
+    deployed = way.deploy(other=DAILY)
+    assert deployed.is_accepted
+    (warning,) = deployed.lines("warning", STOPS)
+    assert warning.startswith(f"warning: {load} is")
+
+
+@pytest.mark.parametrize("is_served", [False, True])
+async def test_a_job_that_no_worker_serves_gets_a_note(team, way, is_served):
+    if is_served:
+        worker = Worker()
+        for handler in "load", "shell":
+            worker.add_handler(handler, lambda ctx: None)
+        await team.cluster.serve(worker)
+    deployed = way.deploy(load=HOURLY)
+    assert deployed.is_accepted
+    assert len(deployed.lines("note", "no worker offers handler")) == (not is_served)
+    assert not deployed.lines("warning", "")
+
+
+def test_a_deploy_to_a_paused_namespace_says_that_it_is_a_rollback(team, way):
+    way.prepare(load=HOURLY, other=DAILY)
+    team.client.pause_queue("default")
+    assert not way.deploy(load=HOURLY, other=DAILY, more=HOURLY).lines("warning", "rollback")
+    team.client.pause_queue("shop", kind="NAMESPACE")
+    (warning,) = way.deploy(other="0 4 * * *").lines("warning", "rollback")
+    assert "namespace shop is paused, so this deploy counts as a rollback" in warning
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+@pytest.mark.parametrize("edit", [{"load": "5 * * * *"}, {"load --all": HOURLY}])
+def test_an_edited_crontab_line_is_neither_a_rename_nor_a_job_that_stops(team, edit, dry_run):
+    way = Way(team, "crontab", dry_run)
+    way.prepare(load=HOURLY, tidy=DAILY)
+    tidy = team.name_of("tidy")
+    team.client.trigger(team.name_of("load"), delay="1h")
+    deployed = way.deploy(**edit)
+    assert deployed.is_accepted
+    (warning,) = deployed.lines("warning", STOPS)
+    assert tidy in warning
+
+
+def test_a_partial_import_keeps_the_job_of_a_line_whose_edit_the_cluster_refuses(team):
+    Way(team, "crontab", dry_run=False).prepare(load=HOURLY)
+    before = team.stored()
+    line = "crontab import - --tz UTC --namespace shop --prune --partial --lease 1ms"
+    deployed = team.invoke(cli, shlex.split(line), f"{DAILY} /bin/echo load\n")
+    assert deployed.lines("warning", "no job is pruned")
+    assert team.stored() == before
+
+
+def test_files_bring_back_a_job_that_a_sync_retired(team):
+    team.sync({"load": HOURLY, "other": DAILY}, dry_run=False)
+    team.client.trigger("shop/load", delay="1h")
+    team.sync({"other": DAILY}, dry_run=False)
+    assert team.client.get_job("shop/load").retired
+    assert team.apply({"load": HOURLY}, dry_run=False).is_accepted
+    assert not team.client.get_job("shop/load").paused
