@@ -4,17 +4,19 @@ import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught
 from tests.mutation.test_swarm import _by, _is_plain
-from tests.product_sim.swarm import undoing
+from tests.product_sim.swarm import rollbacks, undoing
 from tests.product_sim.swarm.bad_deploys import twins
 from tests.scheduler_sim.simulation import Violation
+from tocsin._deploy.rollbacks import Rollbacks
 from tocsin_node.admission import params
-from tocsin_node.core.rules.by_request import following, reconciling, relisting, updating
+from tocsin_node.core.rules.by_request import edits, following, reconciling, relisting, updating
 from tocsin_node.core.rules.definitions import retiring
 from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.planning import outdated
 from tocsin_node.service.jobs.reconciling import _JobPass
 
 TWINS_MAX = 400
+ROLLBACKS_MAX = 100
 
 
 def _undoes_a_deploy(seed):
@@ -38,7 +40,33 @@ def _by_twins(check, *fields):
     return search
 
 
+def _by_rollbacks():
+    for seed in range(ROLLBACKS_MAX):
+        rollbacks.play(seed)
+
+
 MUTATIONS = (
+    Mutation(
+        "the nodes take the pause of a queue for a rollback",
+        edits.is_rolling_back,
+        "    return gate is not None and gate.paused",
+        "    return any(each.paused for each in state.gates.values())",
+        noticed_by=_by_rollbacks,
+    ),
+    Mutation(
+        "the client takes the pause of a queue for a rollback",
+        Rollbacks._ask,
+        "QueueKind.NAMESPACE).paused",
+        "QueueKind.NAMESPACE).paused or self._client.get_queue('default').paused",
+        noticed_by=_by_rollbacks,
+    ),
+    Mutation(
+        "a rollback does not count the checkpoints of parts",
+        following.would_lose_checkpoint,
+        "return parent is None or not _is_exempt(state, edited, parent)",
+        "return False",
+        noticed_by=_by_rollbacks,
+    ),
     Mutation(
         "retries and snoozed runs keep the bad definition",
         following.is_due_to_follow,

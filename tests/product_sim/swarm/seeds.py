@@ -26,6 +26,7 @@ from tests.product_sim.swarm import (
     listed_parts,
     long,
     oracles,
+    rollbacks,
     run_logs,
     sign_on,
     twins,
@@ -89,7 +90,10 @@ def play(seed, *, verbose=False):
     One in 32 checks the limit and order of each key. One in 64 plays twins with bare names.
     One in 64, instead of a usual history of undone work, has sizes around the bounds of the list.
     One in 64 moves a daily job between hours and zones.
+    One in 64 deploys during a pause, while runs have checkpoints.
     """
+    if seed % 64 == 46:
+        return rollbacks.play(seed, verbose=verbose)
     if seed % 64 == 30:
         return days.play(seed, verbose=verbose)
     if seed % 256 == 36:
