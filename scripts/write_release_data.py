@@ -82,6 +82,7 @@ if c.SCHEMA >= 12:
     MODULES += (undone,)
 
 if c.SCHEMA >= 13:
+    from tocsin.v1 import run_pb2
     from tocsin_node.core.rules.by_request import following
     from tocsin_node.core.rules.events import reminders
 
@@ -1135,7 +1136,8 @@ class History:
         await self.do(c.Complete(*await self.grant(run), m.AttemptOutcome.FAILED, **refusal))
         lease = await self.grant(await self.trigger(job))
         await self.do(c.Complete(*lease, m.AttemptOutcome.SUCCEEDED))
-        await self.do(c.Complete(*lease, m.AttemptOutcome.SUCCEEDED, details=b"late", amends=True))
+        late = run_pb2.AttemptDetails(late_error="Boom").SerializeToString()
+        await self.do(c.Complete(*lease, m.AttemptOutcome.SUCCEEDED, details=late, amends=True))
 
     async def endings(self) -> None:
         """The leader cancels a run for each reason that a rule can read."""
@@ -1154,7 +1156,7 @@ class History:
             concurrency_key="held-{{param.account}}",
             max_concurrent_per_key=1,
             hold_key=True,
-            inferred=(m.Inferred("hold_key"),),
+            inferred=(m.Inferred("hold_key", "in_order"),),
         )
         given = {"version": self.state.jobs[job].version, "params": b'{"account":"7"}'}
         first = await self.do(c.TriggerJob(self.key(), job, None, **given))
@@ -1190,7 +1192,8 @@ class History:
         daily = m.Schedule(m.ScheduleKind.CRON, "1 0 * * *", time_zone="UTC", moves=moves)
         day = m.Param("day", "DATE", today_zone="", yesterday=True)
         job = await self.create("moved", schedules=(daily,), params=(day,), inferred=())
-        await self.create("dated", after=(m.After(job),), params=(day,), inferred=())
+        inferred = (m.Inferred("latest_only", "day"),)
+        await self.create("dated", after=(m.After(job),), params=(day,), inferred=inferred)
         run = await self.do(c.TriggerJob(self.key(), job, None, version=self.at(job)[2]))
         await self.succeed(run.name)
 
