@@ -26,6 +26,18 @@ def test_values_have_every_field_of_their_message(kind: type[object]) -> None:
     assert fields - set(kind.__dataclass_fields__) == set()  # type: ignore[attr-defined]
 
 
+def test_every_value_inside_another_has_a_message() -> None:
+    known = {message.DESCRIPTOR for message in _json.MESSAGES.values()}
+    inner = {
+        field.message_type
+        for message in known
+        for field in message.fields
+        if field.message_type is not None and field.message_type.file.package == "tocsin.v1"
+    }
+    missing = {each.name for each in inner - known if not each.GetOptions().map_entry}
+    assert missing == {"Schedule", "Param", "Need", "Parts", "HostSelector"}  # converted by hand
+
+
 def test_json_is_the_mapping_of_the_protocol() -> None:
     run = make_run()
     parsed = json_format.ParseDict(_json.as_json(run), run_pb2.Run())

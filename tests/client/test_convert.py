@@ -26,7 +26,6 @@ MESSAGES = _json.MESSAGES | {
     diagnostics.SetupWarning: job_pb2.SetupWarning,
     diagnostics.StateDigest: cluster_pb2.StateDigest,
     types.ArchiveReach: run_pb2.ArchiveReach,
-    types.JobTimes: job_pb2.JobTimes,
     types.Losses: job_pb2.Losses,
 }
 # `tests/test_job_definition.py` covers the fields of a job, of which a change holds two.

@@ -85,6 +85,7 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.JobAlert: job_pb2.JobAlert,
     types.JobAudit: job_pb2.JobAudit,
     types.JobChange: job_pb2.JobChange,
+    types.JobTimes: job_pb2.JobTimes,
     types.Member: cluster_pb2.Member,
     types.Notify: job_pb2.Notify,
     types.OccurrenceRange: job_pb2.OccurrenceRange,
