@@ -182,9 +182,10 @@ def test_dev_is_an_edit_and_see_loop(tmp_path, monkeypatch):
         saving(script + "- {job: mail, handler: new}", prints="updated default/mail")
         follower = "- {job: next, after: mail, command: date}\n"
         saving(script + follower + "- {job: mail, command: date}", prints="created default/next")
-        saving(script + follower + "- {job: post, command: date}", prints="created default/post")
-        saving(script, prints="deleted default/post")
-        assert "default/next: upstream job default/mail was deleted" in Path("log").read_text()
+        renamed = script + follower + "- {job: post, command: date}"
+        assert "default/post" not in saving(renamed, prints="keep running")
+        assert "default/mail is no longer defined, but default/next" in Path("log").read_text()
+        assert saving(script, prints="deleted default/mail") == ["default/script", "pay/own"]
 
         editor = json.loads(dev_folder.CREDENTIALS.read_text())
         editor["token"] = client.create_token("ann", ["editor:new"]).secret
