@@ -288,7 +288,7 @@ class DeadlineExceeded(ApiError):
 
 
 class Unimplemented(ApiError):
-    """The node does not know the call, because it has an earlier release than the client."""
+    """The node does not know the call, because it has another release than the client."""
 
 
 class Unavailable(ApiError):

@@ -51,6 +51,19 @@ _HINT_KEYS = (SHARD_KEY, LEADER_ID_KEY, LEADER_ADDRESS_KEY, TERM_KEY)
 _GRPC_CODES = {code.value[0]: code for code in grpc.StatusCode}
 
 
+async def _refuse_unknown(requests: object, call: Any) -> None:
+    """gRPC's own answer is "Method not found!", which does not say what to do."""
+    await call.abort(
+        grpc.StatusCode.UNIMPLEMENTED,
+        "this node does not have the call, so it has another release than the client; upgrade "
+        "the older of the two, and see the changelog for a call that was removed",
+    )
+
+
+# A call of any kind can be served as a stream in both directions.
+_UNKNOWN: grpc.RpcMethodHandler[Any, Any] = grpc.stream_stream_rpc_method_handler(_refuse_unknown)
+
+
 class RoutingInterceptor(grpc.aio.ServerInterceptor):
     """Wraps the handlers of the Tocsin services. The health service passes through unchanged."""
 
@@ -85,7 +98,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         if path not in self._wrapped:
             handler = await continuation(handler_call_details)
             if handler is None or path not in METHODS:
-                return None  # not cached: callers can send any number of unknown names
+                return _UNKNOWN  # not cached: callers can send any number of unknown names
             self._wrapped[path] = self._wrap(METHODS[path], handler)
         return self._wrapped[path]
 
