@@ -72,6 +72,11 @@ def repair_period(job: str, first: str, last: str) -> str:
     return f"tocsin job repair {job} --from {first} --to {last}"
 
 
+def backfill(job: str, first: str, last: str) -> str:
+    """The command that runs the skipped and missed times of a period."""
+    return f"tocsin job backfill {job} --from {first} --to {last}"
+
+
 def dismiss(job: str, run: str = "", part: str = "") -> str:
     """The command that writes off the undone work of a job, of one run, or of one part."""
     words = ["tocsin job dismiss", job]

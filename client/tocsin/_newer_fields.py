@@ -12,8 +12,10 @@ from google.protobuf.message import DecodeError, Message
 
 from tocsin.v1 import job_pb2
 
-# By the schema that they need, and then by message, as in `{14: {"Job": ("priority",)}}`.
-FIELDS: dict[int, dict[str, tuple[str, ...]]] = {}
+# By the schema that they need, and then by message.
+FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
+    14: {"RepairUndoneRequest": ("from_time", "to_time")},
+}
 _SCHEMAS = {
     f"tocsin.v1.{message}.{name}": schema
     for schema, messages in FIELDS.items()

@@ -14,7 +14,7 @@ class GraphNode:
         needs, after: Its upstream jobs that are in the graph.
         state: The first of these that one of its matching times has: `failed`, `cancelled`,
             `missed`, `skipped`, `paused`, `retry_wait`, `leased`, `waiting` (for its needs),
-            `pending`, `out_of_date` (a repair has yet to run it again), `unknown`, `not_due`,
+            `pending`, `out_of_date` (a repair has replaced its input), `unknown`, `not_due`,
             `handled` (before a restore), `succeeded` or `excluded`. Otherwise `no_run`.
         from_time, to_time: The earliest and the latest matching time.
         count, succeeded_count: How many times match, and how many of them have succeeded.

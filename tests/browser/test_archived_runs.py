@@ -33,10 +33,9 @@ async def test_running_an_evicted_night_again_charges_only_who_failed(billing, p
     billing.declined.clear()
 
     await page.goto(f"{billing.url}/grid?job=pay/bill")
-    await click("Run period again", "link")
-    await page.wait_for_load_state()
-    await click("Start")
-    await page.wait_for_url("**repair=started**")
+    await click("Repair this period")
+    await click("Confirm")
+    await expect(page.locator("#toast")).to_have_text("Repairing pay/bill")
     await billing.advance("5m")
     assert billing.charges == {(day, name): 1 for day in (1, 2, 3) for name in CUSTOMERS}
     assert {len(keys) for keys in billing.keys.values()} == {1}

@@ -151,7 +151,7 @@ async def test_the_button_for_a_period_leaves_out_dismissed_work(monkeypatch, pa
         await nights.to("01T01:10")
         await nights.client.resume_job("pay/a", skip=True)
         await nights.to("01T02:30")
-        button = page.locator('[data-rpc="JobService/RepairJob"]')
+        button = page.locator('[data-plan][data-body*="fromTime"]')
         for job in "a", "report":
             await page.goto(f"{url}/jobs/pay/{job}")
             await expect(button).to_have_count(1)

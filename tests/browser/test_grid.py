@@ -7,6 +7,7 @@ import pytest
 from playwright.async_api import expect
 
 from tests.support.dashboard import dashboard
+from tests.support.old_repairs import begin_old_repair
 from tocsin import Cron, Job, Need, Permanent, Worker
 
 DAILY = [Cron("0 6 * * *")]
@@ -52,7 +53,7 @@ async def create(cluster, name, *needs, schedules=DAILY, **options):
 
 async def test_a_month_with_three_failures_is_repaired_from_the_overview(served, page, look):
     (cluster, url, broken), clicks = served, []
-    cells, panel = page.locator("#job-grid td .cell"), page.locator("#repair")
+    cells, panel = page.locator("#job-grid td .cell"), page.locator("#plan")
 
     async def click(name, role="link"):
         clicks.append(name)
@@ -85,13 +86,13 @@ async def test_a_month_with_three_failures_is_repaired_from_the_overview(served,
     await look("grid-4")
 
     broken.clear()
-    await click("Run period again")
-    await expect(panel).to_contain_text("will run with the current definition")
+    await click("Repair this period", "button")
+    await expect(panel).to_contain_text("with their usual keys")
     await look("grid-4-plan")
-    await click("Start", "button")
-    await page.wait_for_url("**repair=started**")
+    await click("Confirm", "button")
+    await expect(page.locator("#toast")).to_have_text("Repairing data")
     await cluster.advance("1m")
-    await expect(panel).to_contain_text("Every scheduled time in this period is done.")
+    await page.reload()
     await expect(page.locator("#job-grid td .succeeded")).to_have_count(4 * 30)
     assert len(clicks) <= CLICKS_MAX
     await look("grid-4-repaired")
@@ -114,25 +115,27 @@ async def test_repair_finishes_the_undone_work_of_the_grid(served, page, look):
 
 
 async def test_a_repair_reports_its_progress_and_what_still_fails(served, page, click):
-    (cluster, url, broken), panel = served, page.locator("#repair")
+    (cluster, url, broken), panel = served, page.locator("#plan")
     await create(cluster, "data/ingest")
     broken.add(("ingest", 1))
     await cluster.advance("1d")
     await cluster.client.pause_queue("default")
     await page.goto(f"{url}/jobs/data/ingest")
     await page.locator("#heading").get_by_role("link", name="Grid").click()
-    await click("Run period again", "link")
-    await page.wait_for_load_state()
-    await click("Start")
-    await expect(panel).to_contain_text("Repairing. 1 time running or waiting.")
+    await click("Repair this period")
+    await click("Confirm")
+    await expect(page.locator("#toast")).to_have_text("Repairing data/ingest")
+    await expect(page.locator("#job-grid td .pending")).to_have_count(1)
     await cluster.client.resume_queue("default")
     await cluster.advance("1m")
-    await expect(panel).to_contain_text("The repair has ended, and 1 time still needs repair.")
-    await expect(panel.get_by_role("button", name="Start again")).to_be_visible()
+    await page.reload()
+    await click("Repair this period")
+    await expect(panel).to_contain_text("refused the connection")
+    await expect(panel.get_by_role("button", name="Confirm")).to_be_visible()
 
 
 async def test_a_stopped_repair_leaves_times_out_of_date(served, page, click):
-    (cluster, url, _), panel, client = served, page.locator("#repair"), served[0].client
+    (cluster, url, _), panel, client = served, page.locator("#plan"), served[0].client
     await create(cluster, "data/ingest")
     await create(cluster, "data/report", Need("ingest", if_skipped="ignore"))
     await client.pause_job("data/ingest", hold=False)
@@ -141,19 +144,17 @@ async def test_a_stopped_repair_leaves_times_out_of_date(served, page, click):
     await cluster.advance("1m")
     await expect_states(page, f"{url}/grid?job=data/ingest", "skipped", "succeeded")
     await client.pause_queue("default")
-    await click("Run period again", "link")
-    await page.wait_for_load_state()
-    await click("Start")
-    await page.wait_for_url("**repair=started**")
+    times = [datetime(2025, 3, 1, 6, tzinfo=UTC)]
+    jobs = {"data/ingest": times, "data/report": times}
+    await begin_old_repair(cluster, stale=["data/report"], **jobs)
     await cluster.advance("1m")
-    await click("Stop")
-    await click("Confirm")
-    await expect(panel.get_by_role("button", name="Start again")).to_be_visible()
-    assert (await client.get_backfill("data/ingest")).cancelled
+    assert (await client.cancel_backfill("data/ingest")).cancelled
     await client.resume_queue("default")
     await cluster.advance("1m")
     await expect_states(page, f"{url}/grid?job=data/ingest", "cancelled", "out_of_date")
     await expect(page.get_by_role("button", name="Repair", exact=True)).to_be_visible()
+    await click("Repair this period of data/report")
+    await expect(panel).to_contain_text("tocsin job backfill data/report")
 
 
 async def expect_states(page, url, *states):

@@ -27,9 +27,9 @@ def test_a_namespace_is_repaired(site):
     site("job repair data/ --from 2027-03-01 --yes --no-wait")
     site.advance(60)
     assert [len(site.ran(name)) for name in names] == [1, 1, 0]
-    assert site("job repair data/ --from 2027-03-01").stdout.startswith("data/, ")
-    assert "no job in namespace dta" in site("job repair dta/ --from yesterday", 3).output
-    assert "no scheduled jobs" in site("job repair idle/ --from yesterday", 2).output
+    assert site("job repair data/ --from 2027-03-01").stdout == "data/: nothing to repair\n"
+    assert "no job in namespace dta" in site("job repair dta/ --from 2027-03-01", 3).output
+    assert "no scheduled times" in site("job repair idle/on-demand --from 2027-03-01", 2).output
 
 
 @pytest.mark.parametrize("verb", ["pause", "resume"])

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from tocsin import Cron, Job, RetryPolicy, Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
-from tocsin.cli.job import repair
+from tocsin.cli.job import _repair_undone
 from tocsin.cli.run import _lateness
 from tocsin.testing import Cluster
 
@@ -48,7 +48,7 @@ def tocsin(monkeypatch):
     with Cluster.embedded(now="2027-03-01T00:30:00Z") as cluster, cluster.sync_client() as client:
         asyncio.run(cluster.serve(worker))
         site = Site(cluster, client)
-        monkeypatch.setattr(repair, "time", SimpleNamespace(sleep=site.advance))
+        monkeypatch.setattr(_repair_undone, "time", SimpleNamespace(sleep=site.advance))
         yield site
 
 
@@ -58,20 +58,29 @@ def test_it_prints_its_plan_and_reports_until_nothing_more_can_run(tocsin):
     tocsin.advance("2027-03-03T00:30:00Z")
     tocsin.job("a", 2)
     done = tocsin(f"job repair b {PERIOD} --dry-run")
-    assert done.stderr == "plan: default/a: 2 failed\nplan: default/b: 1 failed, 1 waiting\n"
-    assert (done.exit_code, done.stdout) == (0, "would run 4 times\n")
+    assert "default/a at 2027-03-02T01:00:00Z failed" in done.stdout
+    done = tocsin(f"job repair default/ {PERIOD} --dry-run")
+    assert done.stderr.splitlines() == [
+        "plan: retry default/a 2027-03-01 01:00:00Z",
+        "plan: retry default/a 2027-03-02 01:00:00Z",
+        "plan: retry default/b 2027-03-01 01:00:00Z",
+        "plan: start 3 runs with their usual keys, then default/b",
+    ]
+    assert (done.exit_code, done.stdout) == (0, "default/: would start 3 runs\n")
 
-    done = tocsin(f"job repair b {PERIOD}")
-    assert done.exit_code == 10
-    assert "incomplete; 2 of 4 times succeeded, 1 failed" in done.stdout
-    assert "2027-03-02 01:00:00Z failed  default/a/20270302T010000Z: AssertionError" in done.stdout
+    done = tocsin(f"job repair default/ {PERIOD}")
+    assert (done.exit_code, done.stdout.splitlines()[0]) == (10, "default/: incomplete")
+    assert "default/a 2027-03-02 01:00:00Z: still undone: assert 2 not in [2]" in done.stdout
 
     tocsin.job("a")
-    assert tocsin(f"job repair b {PERIOD} --no-wait").stdout == "started to run 2 times\n"
+    tocsin.client.pause_queue("default")
+    assert "default/: started 1 run" in tocsin(f"job repair default/ {PERIOD} --no-wait").stdout
+    tocsin.client.resume_queue("default")
     tocsin.advance(5)
     done = tocsin(f"job repair b {PERIOD} -o json")
     assert (done.exit_code, json.loads(done.stdout)["complete"]) == (0, True)
-    assert "nothing to run; 4 of 4 times succeeded" in tocsin(f"job repair b {PERIOD}").stdout
+    assert tocsin(f"job repair default/ {PERIOD}").stdout == "default/: nothing to repair\n"
+    assert {run.state.name for run in tocsin.client.list_runs("default")} == {"SUCCEEDED"}
     assert tocsin("job repair b --to 2027-03-02").exit_code == 2
 
 
@@ -163,21 +172,21 @@ def test_an_interrupted_repair_says_that_it_continues(fixed, monkeypatch):
     def interrupt(_):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(repair, "time", SimpleNamespace(sleep=interrupt))
-    done = fixed(f"job repair b {PERIOD}")
+    monkeypatch.setattr(_repair_undone, "time", SimpleNamespace(sleep=interrupt))
+    fixed.client.pause_queue("default")
+    done = fixed(f"job repair a {PERIOD}")
     assert done.exit_code == 130
     assert "the repair continues" in done.stderr
-    assert "tocsin job backfill default/b --cancel" in done.stderr
 
 
-def test_a_warning_is_printed_once(fixed):
+def test_a_pause_is_reported_once(fixed):
     fixed.client.pause_job("a", hold=False)
     fixed.advance("1d")
-    assert fixed(f"job repair b {PERIOD}").stderr.count("default/a is paused") == 1
+    assert fixed(f"job repair a {PERIOD}").output.count("the job is paused") == 1
 
 
 def test_a_repaired_run_is_not_early(fixed):
-    assert "ran 2 times; 2 of 2 times succeeded" in fixed(f"job repair b {PERIOD}").stdout
+    assert "finished 1 run" in fixed(f"job repair a {PERIOD}").stdout
     assert _lateness(fixed.client.get_run("a/20270301T010000Z")).total_seconds() >= 0
 
 
@@ -200,10 +209,10 @@ def test_a_wrong_range_is_explained(fixed, period, words):
     assert (done.exit_code, words in done.stderr) == (2, True)
 
 
-def test_the_counts_say_how_many_times_after_has_added(tocsin):
+def test_the_outcome_names_the_jobs_that_follow(tocsin):
     tocsin.job("a", 1, 2)
     tocsin.client.apply_job(Job(name="b", handler="step", after=["a"], payload=Job.json(broken=[])))
     tocsin.advance("2027-03-03T00:30:00Z")
     tocsin.job("a")
     done = tocsin(f"job repair a {PERIOD}")
-    assert "ran 2 times; 4 of 4 times succeeded (`after` jobs added 2 to the total)" in done.stdout
+    assert done.stdout == "default/a: finished 2 runs; next: default/b\n"

@@ -97,7 +97,7 @@ def test_a_handled_time_meets_needs_and_runs_again_only_on_request(site):
     site.restore(at(5, 30))
     finish(site)
     assert (hours(site, "each"), hours(site, "sum")) == ([4, 5], [4])
-    assert site.client.repair("a", at(1)).complete
+    assert site.client.repair_undone("a", from_time=at(1)).complete
     assert not site.client.backfill("a", at(1)).total_count
     assert site.client.retry_runs(["a/20270301T010000Z"], check=False)[0].reason == "RUN_LAPSED"
     row = site.client.job_grid("a", at(1), at(4), period="hour").rows[0]
@@ -191,10 +191,11 @@ def test_a_handled_time_that_the_ledger_forgets_is_not_repaired(site):
     site.job("a", "0 1 1 * *")
     site.restore(at(5, 30))
     finish(site, "62d")
-    assert not site.client.repair("a", at(1), validate_only=True).run_count
+    assert not site.client.repair_undone("a", from_time=at(1), validate_only=True).run_count
     site.client.trigger_many(["a"] * 25)  # They evict its run.
     site.advance(5)
-    assert site.client.repair("a", at(1), validate_only=True).jobs[0].unknown_count == 1
+    plan = site.client.repair_undone("a", from_time=at(1), validate_only=True)
+    assert [(step.action, step.time_count) for step in plan.steps] == [("refuse", 1)]
 
 
 def test_after_safe_mode_no_advice_skips_work_or_restarts_the_job_at_fault(site):
@@ -264,7 +265,7 @@ def test_a_time_that_cannot_be_passed_on_is_not_handled(site, monkeypatch):
     site.restore(at(5, 30))
     assert list(site.json(SKIP)["notSkipped"]) == ["default/missed", "default/wide"]
     site.serve()
-    site.client.repair("missed", at(1))
+    site.client.repair_undone("missed", from_time=at(1))
     site.advance(60)
     assert hours(site, "wide") == hours(site, "missed") == [1, 2, 3, 4, 5]
 
@@ -279,7 +280,7 @@ def test_a_skipped_after_run_shows_as_handled(site):
     site.client.cancel_runs([site.client.trigger("b").name])  # This evicts the skipped run.
     rows = site.client.job_grid("a", at(0), at(0, 59), period="hour").rows
     assert [row.cells[0].state for row in rows] == ["succeeded", "handled"]
-    assert not site.client.repair("a", at(0), validate_only=True).run_count
+    assert not site.client.repair_undone("a", from_time=at(0), validate_only=True).run_count
 
 
 @pytest.mark.parametrize("backup", [at(0, 50), at(1, 10)])
@@ -298,7 +299,7 @@ def test_a_time_whose_input_had_failed_stays_blocked(site, backup):
     site.advance(60)
     assert [ctx.job for ctx, _ in site.calls] == ["default/ingest"]
     site.job("ingest", "45 0 * * *")
-    site.client.repair("ingest", at(0))
+    site.client.repair_undone("ingest", from_time=at(0))
     site.advance(60)
     assert [hours(site, job) for job in ("report", "below", "invoice")] == [[1], [2], [5]]
 

@@ -101,7 +101,9 @@ def test_a_backfill_never_takes_the_runs_of_another_request(tocsin, forget_ids):
 def test_a_repeated_repair_says_so(tocsin):
     tocsin.job("solo", 5)
     tocsin.advance("6d")
-    repairs = [tocsin.client.repair("solo", day(5), request_id="x") for _ in range(2)]
+    repairs = [
+        tocsin.client.repair_undone("solo", from_time=day(5), request_id="x") for _ in range(2)
+    ]
     assert [each.repeated for each in repairs] == [False, True]
 
 
@@ -151,7 +153,7 @@ def test_failed_times_of_a_pipeline_are_listed_until_repaired_or_dismissed(tocsi
 
     assert tocsin("job dismiss p/load --from 2027-03-30").exit_code == 0
     assert [row.nominal_time for row in client.list_undone("p/load")] == [day(29)]
-    assert client.repair("p/load", day(31), day(31)).run_count == 0
+    assert client.repair_undone("p/load", from_time=day(31), to_time=day(31)).run_count == 0
     tocsin.advance("1m")
     client.update_job("p/load", payload=Job.json(broken=[]))
     tocsin.advance("40d")

@@ -67,7 +67,7 @@ async def test_pipelines(guide):
     guide.check("job graph")
     guide.check("job repair")
     guide.failing.clear()
-    guide.tocsin("job repair report --from 2026-11-01 --yes --no-wait")
+    guide.tocsin("job repair default/ --from 2026-11-01 --yes --no-wait")
     await guide.cluster.advance("1m")
     guide.check("job backfill")
 

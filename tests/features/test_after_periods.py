@@ -35,7 +35,7 @@ async def run_again(p, first, last):
 @NOMINAL
 async def test_a_repair_of_a_covered_time_retries_the_covering_run(p, misfire, nominal):
     await fail_three_days_at_once(p, misfire, nominal)
-    plan = await p.client.repair("extract", day(2), day(2, 23))
+    plan = await p.client.repair_undone("default/", from_time=day(2), to_time=day(2, 23))
     assert (plan.complete, plan.run_count) == (False, 1)
     await p.cluster.advance("1m")
     assert [run.state for run in await p.cluster.runs("load")] == ["SUCCEEDED"]
@@ -46,10 +46,11 @@ async def test_the_success_of_one_time_leaves_the_others_failed(p, misfire, nomi
     await fail_three_days_at_once(p, misfire, nominal)
     await run_again(p, nominal, nominal)
     assert await shown(p, "load", nominal) == ["succeeded"]
-    plan, after = await repaired(p, "extract", day(1))
-    assert (plan.run_count, after.complete) == (1, True)
-    (run,) = await p.cluster.runs("load")
-    assert (run.covers_from_time, run.covers_to_time) == (day(1, 1), day(3, 1))
+    plan, after = await repaired(p, "default/", day(1))
+    assert (p.ran, after.complete) == ([], False)
+    (step,) = plan.steps
+    assert (step.from_time, step.to_time) == (day(1, 1), day(3, 1))
+    assert "a retry would repeat that; backfill the other times" in step.reason
 
 
 @NOMINAL
@@ -63,7 +64,7 @@ async def test_a_covering_success_settles_the_failure_of_one_time(p):
     await fail_three_days_at_once(p, "LATEST", 3)
     p.broken.add("load 02 01:00")
     await run_again(p, 2, 2)
-    await repaired(p, "extract", day(3))
+    await repaired(p, "default/", day(3))
     assert await shown(p, "load", 2) == ["succeeded"]
 
 
@@ -90,7 +91,7 @@ async def cancel_before_it_starts(p, job, number):
 
 async def test_a_rerun_that_never_started_leaves_a_covered_success(p):
     await fail_three_days_at_once(p, "LATEST", 3)
-    await repaired(p, "extract", day(1))
+    await repaired(p, "default/", day(1))
     await cancel_before_it_starts(p, "load", 2)
     assert await shown(p, "load", 2) == ["succeeded"]
 
@@ -152,7 +153,7 @@ async def repairs_of(p, job):
     """The days that are listed as undone, and the calls that a repair of every day makes."""
     listed = [row.from_time.day for row in await p.client.list_undone(f"default/{job}")]
     before = len(p.of(job))
-    await p.client.repair(job, day(1), day(9))
+    await p.client.repair_undone(job, from_time=day(1), to_time=day(9))
     await p.cluster.advance("1m")
     return listed, p.of(job)[before:]
 
@@ -161,7 +162,7 @@ async def repairs_of(p, job):
 @pytest.mark.parametrize("numbers", [(1,), (4,), (5,), (1, 4), (3, 5)])
 async def test_a_rerun_that_never_started_leaves_a_merged_success(p, monkeypatch, job, numbers):
     await merge_all_but_the_second_day(p, monkeypatch)
-    await repaired(p, "extract", day(2))
+    await repaired(p, "default/", day(2))
     await cancel_the_reruns(p, job, *numbers)
     assert await repairs_of(p, job) == ([], [])
 
@@ -183,7 +184,7 @@ async def test_a_cancelled_merge_of_reruns_lists_its_only_new_time(p, monkeypatc
 @NOMINAL
 async def test_a_cancelled_rerun_of_a_covered_success_is_not_listed(p, misfire, nominal):
     await fail_three_days_at_once(p, misfire, nominal)
-    await repaired(p, "extract", day(1))
+    await repaired(p, "default/", day(1))
     await cancel_the_reruns(p, "load", 2)
     assert await repairs_of(p, "load") == ([], [])
 
@@ -191,7 +192,7 @@ async def test_a_cancelled_rerun_of_a_covered_success_is_not_listed(p, misfire, 
 @NOMINAL
 async def test_a_rerun_of_the_covering_time_keeps_the_success_of_the_others(p, misfire, nominal):
     await fail_three_days_at_once(p, misfire, nominal)
-    await repaired(p, "extract", day(1))
+    await repaired(p, "default/", day(1))
     await run_again(p, nominal, nominal)
     await cancel_the_reruns(p, "load", 2)
     assert await repairs_of(p, "load") == ([], [])
@@ -234,8 +235,10 @@ async def test_successes_in_the_gap_of_a_merged_run_do_not_settle_it(p, monkeypa
     await skip_a_merge_around_three_successes(p, monkeypatch)
     for number in numbers:
         await run_again(p, number, number)
-    plan = await p.client.repair("load", day(2), day(2, 23), validate_only=True)
-    assert (plan.complete, plan.run_count) == (False, 1)
+    plan = await p.client.repair_undone(
+        "load", from_time=day(2), to_time=day(2, 23), validate_only=True
+    )
+    assert (plan.complete, [step.action for step in plan.steps]) == (False, ["refuse"])
     assert await shown(p, "load", 6) == ["succeeded"]
 
 

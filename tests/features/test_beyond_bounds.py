@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 
+from tests.support.old_repairs import begin_old_repair
 from tocsin import Calendar, Need, RunState, Worker
 from tocsin.testing import Cluster
 from tocsin_node.core.rules.pauses import holds
@@ -80,7 +81,7 @@ async def test_held_retries_that_block_nothing_keep_their_state(cluster, attempt
     assert states == {RunState.RETRY_WAIT: RETRY_COUNT, RunState.SUCCEEDED: 1}
 
 
-@pytest.mark.parametrize("request_", ["repair", "retry"])
+@pytest.mark.parametrize("request_", ["stored repair", "retry"])
 async def test_a_covered_time_runs_once_although_the_ledger_drops_it(
     cluster, monkeypatch, request_
 ):
@@ -118,11 +119,14 @@ async def test_a_covered_time_runs_once_although_the_ledger_drops_it(
     if request_ == "retry":
         await client.retry_runs([covering.name])
     else:
-        await client.repair("load", began)
+        await begin_old_repair(
+            cluster, load=[began.replace(minute=each, second=0) for each in (2, 4, 6)]
+        )
     await cluster.advance("12m")
     await client.resume_queue("default")
     await cluster.advance(10)
 
     assert loaded == dict.fromkeys(range(2, 19, 2), 1)
     assert reported == [6]
-    assert (await client.repair("load", began, ended, validate_only=True)).complete
+    plan = await client.repair_undone("load", from_time=began, to_time=ended, validate_only=True)
+    assert plan.complete

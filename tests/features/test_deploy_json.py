@@ -42,15 +42,16 @@ async def test_a_deploy_with_a_warning(shop, monkeypatch, command):
     assert "is paused" in f"{result}{errors}"
 
 
-@pytest.mark.parametrize("command", ["audit shop/backup", "repair shop/backup --from 2027-01-01"])
-async def test_a_gap(shop, command):
+async def test_a_gap(shop):
     shop.deploy("good", backup={"cron": HOURLY})
     shop.deploy("good", other={})
     await shop.cluster.advance("3h")
     shop.deploy("good", backup={"cron": HOURLY})
-    code, result, _ = read(shop, f"job {command}")
-    (job,) = result if isinstance(result, list) else result["jobs"]
-    assert (code, int(job["gapCount"])) == (0, 3)
+    code, (audit,), _ = read(shop, "job audit shop/backup")
+    assert (code, int(audit["gapCount"])) == (0, 3)
+    code, plan, _ = read(shop, "job repair shop/backup --from 2027-01-01")
+    (step,) = plan["steps"]
+    assert (code, step["action"], "3 times" in step["reason"]) == (0, "leave", True)
 
 
 @pytest.mark.parametrize("scope", ["job {} shop/a", "namespace {} shop", "queue {} default"])

@@ -130,7 +130,7 @@ async def test_the_queued_times_of_a_repair_do_not_start(billing, monkeypatch):
     assert "leaves out 12 dismissed times" in billing.tocsin(
         f"job backfill {BILL} --from 2027-01-01"
     )
-    assert (await billing.client.repair(BILL, START)).run_count == 0
+    assert (await billing.client.repair_undone(BILL, from_time=START)).run_count == 0
     await billing.cluster.advance("1m")
     billing.assert_charged_once([1, 14], customers=[None])
 
@@ -157,7 +157,9 @@ async def test_only_a_confirmed_retry_of_that_run_starts_it_again(billing, selec
     assert "paid by hand" in billing.tocsin(f"run retry {run_of(1)} {run_of(2)} --yes", code=4)
     assert "tocsin" not in billing.tocsin(f"job repair {BILL} --run {run_of(1)}")
     billing.tocsin("run retry --filter state=FAILED --yes")
-    assert "1 dismissed" in await billing.repair(f"{BILL} --from 2027-01-01 --dry-run")
+    assert "left alone: it was dismissed" in await billing.repair(
+        f"{BILL} --from 2027-01-01 --dry-run"
+    )
     await billing.repair(f"{BILL} --from 2027-01-01")
     with pytest.raises(InvalidArgument):
         await billing.client.retry_runs([run_of(1), run_of(2)], even_if_dismissed=True)
@@ -354,15 +356,15 @@ async def test_a_waiting_repair_keeps_its_error_and_is_not_advised_again(billing
 
 
 @pytest.mark.parametrize("option", ["--dry-run", "--yes --no-wait"])
-async def test_a_periods_plan_counts_dismissed_times(billing, option):
+async def test_a_periods_plan_names_dismissed_times(billing, option):
     await hang(billing, "globex")
     billing.tocsin(f"job dismiss {BILL} --run {run_of(1)}")
     billing.failing |= {(2, "globex"), (3, "globex")}
     await billing.until(3)
     billing.tocsin(f"job dismiss {BILL} --run {run_of(2)}")
     output = billing.tocsin(f"job repair {BILL} --from 2027-01-01 {option}")
-    assert f"plan: {BILL}: 2 dismissed, and left out" in output
-    assert output.count("dismissed") == 1
+    assert output.count("left alone: it was dismissed") == 2
+    assert output.count("plan: retry") == 1
 
 
 async def test_a_recovery_waits_until_no_night_is_undone(billing):

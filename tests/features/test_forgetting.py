@@ -7,6 +7,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tests.features.test_repair import DAILY, counts, repaired
+from tests.features.test_stored_repairs import follow_the_advice
+from tests.support.old_repairs import begin_old_repair
 from tests.support.pipeline import ONCE, Pipeline, day
 from tocsin import Job, Need, Worker
 from tocsin.errors import ApiError
@@ -57,11 +59,11 @@ async def test_a_repair_runs_the_failed_times_of_an_after_job_whose_runs_are_gon
     graph = await p.client.job_graph("extract", day(2, 1))
     assert [node.state for node in graph.nodes] == ["succeeded", "failed", "no_run"]
 
-    plan, after = await repaired(p, "extract", day(1))
-    assert counts(plan)["load"] == {"failed": 2, "succeeded": 3}
+    plan, after = await repaired(p, "default/", day(1))
+    assert counts(plan)["load"] == {"retry": 2}
     assert p.of("load") == p.of("publish") == ["02 01:00", "03 01:00"]
     assert after.complete
-    assert list(counts(after).values()) == [{"succeeded": 5}] * 3
+    assert await shown(p, "publish", 1, 5) == ["succeeded"] * 5
 
 
 async def test_an_after_job_has_a_result_for_each_of_its_upstream_jobs(p):
@@ -74,7 +76,7 @@ async def test_an_after_job_has_a_result_for_each_of_its_upstream_jobs(p):
     await p.client.backfill("a", day(1), day(1, 1), again=True)
     await p.to("04 12:00")
     plan, after = await repaired(p, "load", day(1))
-    assert counts(plan)["load"] == {"failed": 1, "succeeded": 7}
+    assert counts(plan)["load"] == {"retry": 1}
     assert (p.ran, after.complete) == (["load 01 01:00"], True)
 
 
@@ -88,7 +90,7 @@ async def test_a_kept_failure_of_an_after_job_does_not_outrank_its_evicted_succe
     await p.client.backfill("extract", day(1), day(1, 1), again=True)
     await p.to("04 12:00")
     assert await shown(p, "load", 1) == ["succeeded"]
-    plan, _ = await repaired(p, "extract", day(1))
+    plan, _ = await repaired(p, "default/", day(1))
     assert (plan.complete, p.ran) == (True, [])
 
 
@@ -100,9 +102,10 @@ async def test_dropped_results_of_an_after_job_are_unknown(p, monkeypatch):
     await p.to("05 12:00")
     p.broken.clear()
     assert await shown(p, "load", 1, 4) == ["unknown", "unknown", "failed", "succeeded"]
-    _, after = await repaired(p, "extract", day(1))
-    assert (p.ran, after.complete) == (["load 03 01:00"], False)
-    assert counts(after)["load"] == {"unknown": 2, "succeeded": 3}
+    _, after = await repaired(p, "default/", day(1))
+    # The list still has the first failure, although its result was dropped.
+    assert (p.ran, after.complete) == (["load 01 01:00", "load 03 01:00"], False)
+    assert [(step.action, step.to_time.day) for step in after.steps] == [("refuse", 2)]
 
 
 async def test_times_from_before_a_job_followed_another_are_not_missing(p):
@@ -111,8 +114,8 @@ async def test_times_from_before_a_job_followed_another_are_not_missing(p):
     await p.to("03 12:00")
     await follower(p, "load", "extract")
     await p.to("06 12:00")
-    plan, _ = await repaired(p, "extract", day(1))
-    assert (counts(plan)["load"], plan.complete) == ({"succeeded": 3}, True)
+    plan, _ = await repaired(p, "default/", day(1))
+    assert (plan.steps, plan.complete) == ((), True)
 
 
 @pytest.mark.parametrize("keep_runs", [1, 2])
@@ -165,11 +168,19 @@ async def held_pipelines(p, count):
         await p.client.pause_job(f"up{n}", hold=True)
 
 
+async def repair_pipeline(p, n):
+    """Begins one repair of both jobs, as release 0.10.0 did."""
+    p.ran.clear()
+    times = {f"down{n}": [day(1, 1)], f"up{n}": [day(1, 1)]}
+    await begin_old_repair(p.cluster, **times)
+    await p.cluster.advance(30)
+
+
 async def test_later_repairs_do_not_strand_earlier_ones(p, monkeypatch):
     monkeypatch.setattr(reruns, "KEPT_PER_NAMESPACE", 1)
     await held_pipelines(p, 3)
     for n in range(3):
-        await repaired(p, f"down{n}", day(1))
+        await repair_pipeline(p, n)
     await p.client.cancel_backfill("down1")
     for n in range(3):
         await p.client.resume_job(f"up{n}")
@@ -183,32 +194,32 @@ async def test_a_repair_is_refused_while_too_many_others_wait(p, monkeypatch):
     for n in range(2):
         await repaired(p, f"down{n}", day(1))
     with pytest.raises(ApiError, match="default/down0") as refused:
-        await p.client.repair("down2", day(1))
+        await p.client.repair_undone("down2", from_time=day(1))
     assert refused.value.reason == "QUOTA_EXCEEDED"
     await p.client.cancel_backfill("down0")
-    assert (await p.client.repair("down2", day(1))).run_count == 2
+    assert (await p.client.repair_undone("down2", from_time=day(1))).run_count == 1
 
 
 async def test_a_run_that_is_retried_after_its_repair_was_forgotten_finds_its_input(p, monkeypatch):
     monkeypatch.setattr(reruns, "KEPT_PER_NAMESPACE", 1)
     await held_pipelines(p, 2)
-    await repaired(p, "down0", day(1))
+    await repair_pipeline(p, 0)
     await p.client.cancel_backfill("down0")
-    await repaired(p, "down1", day(1))
+    await repair_pipeline(p, 1)
     await p.client.resume_job("up0")
     await p.client.retry_runs([f"default/{job}/20270301T010000Z" for job in ("down0", "up0")])
     await p.cluster.advance(30)
     assert p.ran == ["up0 01 01:00", "down0 01 01:00"]
 
 
-@pytest.mark.parametrize("call", ["repair", "backfill"])
+@pytest.mark.parametrize("call", ["repair_undone", "backfill"])
 async def test_skipped_times_run_however_often_the_job_was_changed_since(p, monkeypatch, call):
     monkeypatch.setattr(ledger, "SPANS_MAX", 2)
     await p.job("a", "0 * * * *")
     await skip(p, ["a"], "01 12:30")
     for n in range(3):
         await p.job("a", DAILY, description=str(n))
-    await getattr(p.client, call)("a", day(1, 2), day(1, 4))
+    await getattr(p.client, call)("a", from_time=day(1, 2), to_time=day(1, 4))
     await p.cluster.advance(30)
     assert p.of("a") == ["01 02:00", "01 03:00", "01 04:00"]
 
@@ -231,13 +242,10 @@ async def test_a_slow_backfill_keeps_its_times_in_the_ledger(p):
 
 
 @pytest.mark.parametrize(
-    ("most", "states", "again"),
-    [
-        (2, ["out_of_date"] * 2, ["01 01:00", "02 01:00"]),
-        (1, ["unknown", "out_of_date"], ["02 01:00"]),
-    ],
+    ("most", "states", "listed"),
+    [(2, ["out_of_date"] * 2, []), (1, ["unknown", "out_of_date"], [1])],
 )
-async def test_a_time_stays_out_of_date_until_it_runs(p, monkeypatch, most, states, again):
+async def test_a_time_stays_out_of_date_until_it_runs(p, monkeypatch, most, states, listed):
     monkeypatch.setattr(reruns, "KEPT_PER_NAMESPACE", 1)
     monkeypatch.setattr(retention, "OUT_OF_DATE_MAX", most, raising=False)
     await p.job("other", DAILY)
@@ -246,14 +254,17 @@ async def test_a_time_stays_out_of_date_until_it_runs(p, monkeypatch, most, stat
     await skip(p, ["ingest", "other"], "02 12:00")
     await p.cluster.advance(30)
     await p.client.pause_job("report", hold=True)
-    await repaired(p, "ingest", day(1))
+    times = [day(1, 1), day(2, 1)]
+    await begin_old_repair(p.cluster, ingest=times, report=times, stale=["report"])
+    await p.cluster.advance(30)
     await p.client.cancel_backfill("ingest")
     await p.client.resume_job("report")
     await repaired(p, "other", day(1))
     assert await shown(p, "report", 1, 2) == states
 
-    await repaired(p, "ingest", day(1))
-    assert p.of("report") == again
+    assert [row.from_time.day for row in await p.client.list_undone("report")] == listed
+    await follow_the_advice(p, "report")
+    assert p.of("report") == ["01 01:00", "02 01:00"]
     assert await shown(p, "report", 2) == ["succeeded"]
 
 
@@ -270,7 +281,7 @@ async def test_a_step_that_is_always_rejected_is_proposed_ever_more_rarely(p, mo
     monkeypatch.setattr(backfill, "can_divide", reject_five)
     await p.job("a", DAILY)
     await skip(p, ["a"], "01 12:00")
-    await p.client.repair("a", day(1))
+    await p.client.repair_undone("a", from_time=day(1))
     assert await asyncio.to_thread(accepted.wait, 60)
     assert tries[5] - tries[4] > 150
     await p.cluster.advance(1)
@@ -286,7 +297,7 @@ async def test_a_repaired_time_meets_a_need_although_later_failures_fill_the_res
     await skip(p, ["ingest", "report"], "01 12:00")
     p.broken |= {f"ingest 0{each} 01:00" for each in (2, 3, 4)}
     await p.to("05 12:00")
-    await p.client.repair("report", day(1), day(1, 3))
+    await begin_old_repair(p.cluster, ingest=[day(1, 1), day(1, 2)], report=[day(1, 3)])
     await p.to("05 13:00")
     assert await shown(p, "report", 1) == ["succeeded"]
 

@@ -1,5 +1,7 @@
 """The times at which a job was deleted are named until they have run, and never run unasked."""
 
+import re
+
 import pytest
 
 from tests.support.deploys import HOURLY, shop  # noqa: F401
@@ -10,7 +12,7 @@ from tests.support.losses import site  # noqa: F401
 pytestmark = pytest.mark.slow
 BACKUP = {"cron": HOURLY, "keep_runs": 1, "latest_only": False}
 REPAIR = "job repair shop/backup --from 2027-01-01"
-VIEWS = (REPAIR, "job audit shop/", "job grid shop/ --by hour")
+VIEWS = (f"{REPAIR} --dry-run", "job audit shop/", "job grid shop/ --by hour")
 
 
 async def lose_three_hours(shop, backup=BACKUP, other=None, *, prunes=True):
@@ -33,13 +35,16 @@ async def lose_three_hours(shop, backup=BACKUP, other=None, *, prunes=True):
 async def test_each_view_names_the_gap_and_the_repair_that_fills_it(shop, view, prunes):
     output = await lose_three_hours(shop, prunes=prunes)
     output = shop.tocsin(view) if view else output
-    assert "3 times from 2027-01-01T02:00:00Z to 2027-01-01T04:00:00Z never ran" in output
+    if view == VIEWS[0]:
+        assert "2027-01-01 02:00:00Z to 2027-01-01 04:00:00Z, 3 times: not repaired" in output
+    else:
+        assert "3 times from 2027-01-01T02:00:00Z to 2027-01-01T04:00:00Z never ran" in output
     await shop.cluster.advance(5)
     assert shop.hours("backup") == [1, 5]
     shop.follow(output)
     await shop.cluster.advance(5)
     assert shop.hours("backup") == [1, 2, 3, 4, 5]
-    assert not any("deleted" in shop.tocsin(each) for each in VIEWS)
+    assert not any(re.search("deleted|--gap", shop.tocsin(each)) for each in VIEWS)
 
 
 @pytest.mark.parametrize("waits", [False, True])
@@ -116,9 +121,9 @@ async def test_no_gap_gets_a_command_while_another_may_have_been_done(shop):
 
 async def test_a_gap_counts_only_in_the_period_that_was_asked_for(shop):
     await lose_three_hours(shop)
-    assert "1 of 4 times succeeded" in shop.tocsin(REPAIR)
-    assert "1 of 2 times succeeded" in shop.tocsin(f"{REPAIR}T04:00Z")
-    assert "deleted" not in shop.tocsin(f"{REPAIR}T04:01Z")
+    assert "3 times: not repaired" in shop.tocsin(REPAIR, code=10)
+    assert "backup 2027-01-01 04:00:00Z: not repaired" in shop.tocsin(f"{REPAIR}T04:00Z", code=10)
+    assert "nothing to repair" in shop.tocsin(f"{REPAIR}T04:01Z")
     assert "deleted" not in shop.tocsin("job audit shop/ --from 2027-01-01T04:00Z")
     (row,) = (await shop.client.job_grid("shop/backup", period="hour")).rows
     assert [cell.state for cell in row.cells[-5:]] == ["", *["deleted"] * 3, "succeeded"]
@@ -158,7 +163,7 @@ async def test_an_after_job_lacks_the_times_of_its_upstream_job(shop):
     shop.follow(output)
     await shop.cluster.advance(5)
     assert shop.hours("backup") == shop.hours("other") == [1, 2, 3, 4, 5]
-    assert not any("deleted" in shop.tocsin(each) for each in VIEWS)
+    assert not any(re.search("deleted|--gap", shop.tocsin(each)) for each in VIEWS)
 
 
 async def test_a_followers_gap_is_left_to_a_person_once_the_upstream_results_are_deleted(shop):

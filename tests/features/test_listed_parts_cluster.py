@@ -59,11 +59,9 @@ class Billing:
         return calls
 
     async def repair(self, job):
-        """Fixes the cause first. Returns whether the plan warned of new keys."""
+        """Fixes the cause first. Returns the plan."""
         self.broken = set()
-        plan = await self.client.repair(job, START, validate_only=True)
-        await self.client.repair(job, START)
-        return any("new idempotency keys" in note for note in plan.notes)
+        return await self.client.repair_undone(job, from_time=START)
 
 
 @pytest.fixture
@@ -88,36 +86,38 @@ async def test_the_alert_names_the_failed_parts_and_a_repair_runs_only_those(b):
     assert list(event.failed_parts) == ["a", "c"]
     assert "1 of 3 parts succeeded, 2 failed (a, c)" in event.error_message
     b.customers = ["d"]
-    assert not await b.repair("bill")
+    assert not (await b.repair("bill")).notes
     assert await b.advance() == ["a", "c", "report"]
     assert len(b.keys) == 5
 
 
 @pytest.mark.parametrize("parts", [LISTED, ["a", "b", "c"]])
-async def test_a_plan_warns_when_other_parts_or_repaired_inputs_give_new_keys(b, parts):
+async def test_a_plan_warns_of_a_follower_of_any_end_and_refuses_other_parts(b, parts):
     await b.job("load", schedules=YEARLY)
     await b.job("bill", parts=parts, after=[After("load", "ANY")])
     await b.job("mail", parts=parts, schedules=YEARLY)
     b.broken = {"load", "c"}
     await b.advance()
     await b.job("mail", parts=["a", "c"], schedules=YEARLY)
-    for job in "load", "mail":
-        before, b.keys = b.keys, set()
-        assert await b.repair(job)
-        assert "a" in await b.advance()
-        assert not any("@" in key for key in before & b.keys)
+    before, b.keys = b.keys, set()
+    assert "runs again" in (await b.repair("load")).notes[0]
+    assert "a" in await b.advance()
+    assert not any("@" in key for key in before & b.keys)
+    assert [step.action for step in (await b.repair("mail")).steps] == ["refuse"]
+    assert await b.advance() == []
 
 
 @pytest.mark.parametrize("when", [{"schedules": YEARLY}, {"after": ["load"]}])
-async def test_a_repair_lists_again_once_the_list_is_erased(b, when):
+async def test_a_repair_repeats_no_part_once_the_list_is_erased(b, when):
     await b.job("load", schedules=YEARLY)
     await b.job("bill", parts=LISTED, **when)
     b.broken = {"c"}
     await b.advance("40d")
     await b.job("other")  # Only a log entry erases.
     assert (await b.cluster.runs("bill"))[0].erased
-    assert await b.repair("load" if "after" in when else "bill")
-    assert await b.advance() == ["_list", "a", "b", "c"]
+    plan = await b.repair("bill")
+    assert (plan.run_count, "erased" in plan.steps[0].reason) == (0, True)
+    assert await b.advance() == []
 
 
 async def test_tolerance_never_excuses_the_listing(b):

@@ -175,7 +175,7 @@ DESTRUCTIVE_RPCS = {
 # The commands of `SPARING` and `job trigger` call these.
 SPARING_RPCS = """ResumeJob CancelBackfill DismissFailures DeleteQueue DeleteCalendar
     TriggerJob TriggerJobLater TriggerJobs StreamTriggers ReconcileRuns"""
-HARMLESS_RPCS = """CreateJob UpdateJob ApplyJobs PauseJob BackfillJob RepairJob RetryRuns
+HARMLESS_RPCS = """CreateJob UpdateJob ApplyJobs PauseJob BackfillJob RetryRuns
     RescheduleRun Session RemoveHost DrainWorker UpdateQueue PauseQueue ResumeQueue CreateCalendar
     UpdateCalendar AdvanceFence TransferLeadership FinalizeUpgrade AddMember RemoveMember TrustClock
     ApplyTzdata ApplyAccess RevokeToken OpenSession CloseSession SignIn EndSessions AddShard

@@ -242,6 +242,6 @@ async def test_the_first_run_of_a_schedule_needs_a_whole_period(p, schedule):
     (run,) = await p.cluster.runs("report")
     assert "3 of 4 done; default/ingest at 2027-03-01T02:00:00Z failed" in run.state_reason
     p.broken.clear()
-    await p.client.repair("report", day(1, 4))
+    await p.client.repair_undone("default/", from_time=day(1))
     await p.cluster.advance(5)
     assert len(p.of("report")) == 1

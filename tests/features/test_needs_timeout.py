@@ -87,7 +87,7 @@ async def test_a_slow_rerun_does_not_time_out_its_own_chain(p, how):
         await p.client.resume_job(job, skip=True)
     await p.client.pause_queue("default")
     if how == "repair":
-        await p.client.repair("c", day(1))
+        await p.client.repair_undone("default/", from_time=day(1))
     else:
         await p.client.backfill("a", day(1), day(12, 1), downstream=True)
     await p.to("12 06:00")

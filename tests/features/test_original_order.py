@@ -65,7 +65,7 @@ async def test_a_repair_runs_evicted_times_before_later_ones(bank, count, by_per
     await bank.c.advance(count * HOUR + MINUTE)
     hours.is_down = False
     if by_period:
-        await bank.client.repair(JOB, from_time=NOW)
+        await bank.client.repair_undone(JOB, from_time=NOW)
     else:
         await bank.client.repair_undone(JOB)
     await bank.c.advance(10 * MINUTE)

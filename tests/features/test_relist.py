@@ -204,10 +204,6 @@ async def test_it_refuses_a_run_that_has_not_ended(shop, billing):
     assert "cancel it" in shop.tocsin(f"{RELIST} --run {NIGHT}", code=10)
 
 
-def test_it_cannot_be_used_with_a_period(shop):
-    assert "leave out --from" in shop.tocsin(f"{RELIST} --from 2027-01-01", code=2)
-
-
 @pytest.mark.parametrize("is_triggered", [False, True])
 @pytest.mark.parametrize("is_right", [False, True])
 async def test_reconcile_names_a_list_that_bad_code_may_have_made(

@@ -1,4 +1,4 @@
-"""`job repair` without --from finishes the list, repeats no success and changes no key."""
+"""`job repair` finishes the list, repeats no success and changes no key."""
 
 import asyncio
 import json
@@ -277,7 +277,8 @@ async def test_bad_input_is_refused(billing):
     for parent, run in ("", ""), ("pay/", "shop/bill/20270101T010000Z"), (BILL, "no name"):
         with pytest.raises(InvalidArgument):
             await billing.client.repair_undone(parent, run=run)
-    assert "leave out --from" in billing.tocsin(f"job repair {BILL} --gap --from yesterday", 2)
+    both = f"job repair {BILL} --run {run_of(1)} --from yesterday"
+    assert "leave out --from" in billing.tocsin(both, 2)
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from tocsin.errors import NotAllowed
 # ruff: noqa: F811
 
 pytestmark = pytest.mark.slow
-REPAIR = "job repair shop/ --from 2027-01-01"
+REPAIR = "job repair shop/ --from 2027-01-01 --dry-run"
 
 
 @pytest.mark.parametrize("view", [REPAIR, "job audit shop/", "job grid shop/ --by hour"])
@@ -40,7 +40,9 @@ async def test_a_repair_leaves_out_a_removed_job_that_was_idle_at_the_reconcile(
     await shop.cluster.advance(60)
     shop.tocsin("job reconcile shop/")
     await shop.resume()
-    assert "purge" not in shop.tocsin(f"{REPAIR} --dry-run", code=0 if other else 2)
+    output = shop.tocsin(REPAIR)
+    assert "shop/: nothing to run" in output
+    assert "a deploy has removed the job" in output
 
 
 async def test_a_rollback_that_fails_on_warnings_says_how_to_deploy_during_the_pause(shop):

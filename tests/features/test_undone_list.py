@@ -9,7 +9,6 @@ from tests.support.nights import HOURLY, nights  # noqa: F401
 from tocsin import Worker
 from tocsin.errors import InvalidArgument
 from tocsin.v1 import job_pb2
-from tocsin_node.planning import advice
 from tocsin_node.service.problems import undone
 
 # ruff: noqa: F811
@@ -365,7 +364,7 @@ async def test_a_follower_lists_its_own_failures_but_not_its_wait(nights):
     await nights.to("03T02:00")
     assert await nights.listed() == ["bill 01T01: failed", "report 02T01: failed"]
     nights.broken.clear()
-    await nights.client.repair("pay/bill", at(1), at(2))
+    await nights.client.repair_undone("pay/", from_time=at(1), to_time=at(2))
     await nights.to("03T03:00")
     assert await nights.listed() == []
     assert nights.done.count("report 01T01") == nights.done.count("report 02T01") == 1
@@ -469,19 +468,6 @@ async def test_the_advice_for_a_period_does_not_run_the_dismissed_work_of_anothe
     await nights.to("01T04:40")
     assert nights.done.count("report 01T02 acme") == 1
     assert "report 01T03 acme" in nights.done
-
-
-async def test_the_advice_for_a_period_is_a_dry_run_if_too_much_would_be_read(nights, monkeypatch):
-    await nights.job("a", HOURLY)
-    await nights.job("report", HOURLY, needs="pay/a", overlap="allow")
-    nights.broken |= {"report 01T02", "report 01T03"}
-    await nights.client.pause_job("pay/a", hold=False)
-    await nights.to("01T01:10")
-    await nights.client.resume_job("pay/a", skip=True)
-    await nights.to("01T03:30")
-    assert "--dry-run" not in nights.tocsin("job get pay/report")
-    monkeypatch.setattr(advice, "LINKED_MAX", 3)
-    assert "--dry-run" in nights.tocsin("job get pay/report")
 
 
 async def test_a_row_of_skips_leaves_out_a_time_at_which_the_job_was_latest_only(nights):

@@ -9,13 +9,14 @@ from tocsin_node.core import command as c
 from tocsin_node.core import model as m
 from tocsin_node.core import schemas
 from tocsin_node.core.access import ADMIN_NAMESPACE
-from tocsin_node.core.rerun import RestOfRepair
+from tocsin_node.core.rerun import RerunJob, RestOfRepair
 from tocsin_node.core.rules.definitions import zones
 from tocsin_node.core.rules.pipelines import backfill as backfills
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.planning import downstream, planner
 from tocsin_node.planning.backfill import candidates
-from tocsin_node.planning.repair import Span, Survey
+from tocsin_node.planning.graph import Span
+from tocsin_node.planning.states import JobStates
 
 
 def focus(s):
@@ -342,20 +343,40 @@ def begin_backfill(s, job, minutes, *, again, with_downstream):
 
 
 def repair(s, job=None):
+    """Repairs a job's namespace with one command, as release 0.10.0 could. Logs still have it."""
     job = job or s.some_job()
     if not job or s.state.schema < c.BeginRepair.schema:
         return
     period = Span(s.now_ms - 8 * MINUTE_MS, s.now_ms)
-    survey = Survey(s.state, period, s.now_ms, lambda _: True, lambda _: True)
-    list(survey.make([job.name]))
-    if survey.run_count:
-        runs = tuple(run for each in survey.jobs.values() for run in each.runs)
-        plan = survey.parts(job), runs, survey.after_times()
-        times = plan[0][0]
-        rest = None
-        if times.count and s.state.schema >= schemas.LONG_REPAIRS and s.chance(0.5):
-            rest = RestOfRepair(times.time_at(times.count - 1), s.now_ms, with_gaps=True)
+    parts, runs, after_times = {job.name: RerunJob.of(job.name, job.uid, [])}, [], []
+    names = (name for name in s.state.jobs if m.namespace_of(name) == m.namespace_of(job.name))
+    for each in filter(None, map(s.state.job, names)):
+        times = _times_to_repair(s.state, each, period)
+        if each.template.schedules and times:
+            own = [time.time_ms for time in times]
+            is_stale = any(need.job in parts for need in each.template.needs)
+            parts[each.name] = RerunJob.of(each.name, each.uid, own, own if is_stale else ())
+        for time in (time for time in times if time.upstream):
+            if time.run is not None:
+                runs.append(time.run.name)
+            else:
+                after_times.append((each.name, time.upstream, (time.time_ms,)))
+    if runs or after_times or any(part.count for part in parts.values()):
+        first, rest = parts[job.name], None
+        if first.count and s.state.schema >= schemas.LONG_REPAIRS and s.chance(0.5):
+            rest = RestOfRepair(first.time_at(first.count - 1), s.now_ms, with_gaps=True)
+        plan = tuple(parts.values()), tuple(runs), tuple(after_times)
         s.apply(c.BeginRepair(s.key(), *period, s.state.index, *plan, rest=rest))
+
+
+def _times_to_repair(state, job, period):
+    """A job with needs also runs its other times again, because their input may be repaired."""
+    wanted = ["failed", "cancelled", "skipped", "missed"]
+    if job.template.needs:
+        wanted += "succeeded", "waiting", "pending", "leased", "retry_wait"
+    states = JobStates(state, job)
+    list(states.load(*period))
+    return [time for time in states.times(*period) if time.state in wanted]
 
 
 def dismiss(s):

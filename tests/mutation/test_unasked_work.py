@@ -7,7 +7,7 @@ from tests.product_sim.swarm.seeds import VARIATIONS, play
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store import history
-from tocsin_node.planning.repair import Survey
+from tocsin_node.service.jobs._repair_undone import UndoneRepairs
 
 # Other kinds of seed are skipped, to save time.
 WITH_REPAIRS = range(10, 3_000, 16)
@@ -29,10 +29,10 @@ def _by(check, seeds):
 
 MUTATIONS = (
     Mutation(
-        "a job inherits the repair of its namespace",
-        Survey.make,
-        "self._in_order(reached):\n        times = yield from self._within_scope(job, ",
-        "self._in_order(reached | earlier):\n        times = (",
+        "the repair of a job takes its whole namespace",
+        UndoneRepairs._plan,
+        "name := parent.job or run",
+        "name := run",
         noticed_by=_by("Explained", WITH_REPAIRS),
     ),
     Mutation(

@@ -1,8 +1,8 @@
-"""One repair mends any broken pipeline, as judged by what its handlers saw.
+"""One repair finishes any broken pipeline, as judged by what its handlers saw.
 
-Each seed builds a random pipeline, and breaks it for some days around a clock change. A handler's
-output for a time is good only if each of its inputs was good when it started, so a stale input
-spoils everything below it. TOCSIN_HISTORIES=25 runs 150 seeds, and TOCSIN_SEED=N one.
+Each seed builds a random pipeline, and breaks it for some days around a clock change. A repair of
+that period must then run each time that has not succeeded, after its inputs, and repeat no success.
+TOCSIN_HISTORIES=25 runs 150 seeds, and TOCSIN_SEED=N one.
 """
 
 import os
@@ -10,7 +10,6 @@ import random
 from collections import Counter
 from dataclasses import replace
 from datetime import UTC, datetime, time, timedelta
-from itertools import count
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -42,9 +41,9 @@ class History:
         self.rng, self.zone, self.start = random.Random(seed), ZoneInfo(zone), cluster.now
         self.jobs, self.times, self.paused = {}, {}, set()
         self.failure_rate = 0.0
-        self.good = {}  # by job and time: whether its latest output is good
+        self.done = {}  # by job and time: whether its latest call succeeded
+        self.early = []  # job and time of each call that lacked an input
         self.calls = []  # job and time of each call, for every time that it covered
-        self.call_number, self.numbers = {}, count(1)  # by job and time: its latest call
 
     async def step(self, ctx, works):
         name = ctx.job.partition("/")[2]
@@ -52,13 +51,14 @@ class History:
         fails = not works or self.rng.random() < self.failure_rate
         for at in covered:
             self.calls.append((name, at))
+            self.done[name, at] = not fails
             # A run that covers several times may take the inputs of its last.
             has_inputs = self.has_inputs(name, at) or (
                 any(need.only == "last" for need in self.jobs[name].needs)
                 and self.has_inputs(name, at, last=ctx.covers_to)
             )
-            self.good[name, at] = has_inputs and not fails
-            self.call_number[name, at] = next(self.numbers)
+            if not has_inputs:
+                self.early.append((name, at))
         if fails:
             raise RuntimeError("broken")
 
@@ -77,7 +77,10 @@ class History:
 
     def has_inputs(self, name, at, last=None):
         inputs = self.inputs(name, at, last)
-        return all(self.good.get(each) for each in inputs if each[1] > self.start)
+        return all(self.done.get(each) for each in inputs if each[1] > self.start)
+
+    def may_start_early(self, name):
+        return any(need.if_skipped == "ignore" for need in self.jobs[name].needs)
 
     def inputs(self, name, at, last=None):
         before = max(each for each in self.times[name] if each < at)
@@ -175,10 +178,10 @@ class History:
             except Conflict:
                 print("another backfill is active")
         elif kind == "repair" and past:
-            await client.repair(name, rng.choice(past))
+            await client.repair_undone(name, from_time=rng.choice(past))
 
     async def force(self, name, run):
-        """Ignores a run's needs if one of them has failed. Its output is then stale."""
+        """Ignores a run's needs if one of them has failed. Its output then lacks that input."""
         is_failed = " failed" in run.state_reason and "blocked" not in run.state_reason
         if is_failed and len(list(self.inputs(name, run.nominal_time))) == run.covers_count == 1:
             await self.client.retry_runs([run.name], ignore_needs=True)
@@ -186,6 +189,20 @@ class History:
     async def resume(self, name):
         await self.client.resume_job(name, skip=self.rng.random() < 0.3)
         self.paused.remove(name)
+
+    async def backfill_evicted_times(self, end):
+        """A repair refuses a time that is neither listed nor stored, and advises this."""
+        while True:
+            period = {"from_time": self.start, "to_time": end}
+            plan = await self.client.repair_undone("default/", **period, validate_only=True)
+            step = next((each for each in plan.steps if each.action == "refuse"), None)
+            if step is None:
+                return
+            assert step.reason.startswith("its run is no longer kept"), step
+            await self.client.backfill(step.job, step.from_time, step.to_time, again=True)
+            await self.cluster.advance(120)
+            await self.client.repair_undone("default/", **period)
+            await self.cluster.advance(120)
 
     async def remove_faults(self):
         self.failure_rate = 0
@@ -211,39 +228,32 @@ async def test_one_repair_leaves_every_time_processed_after_its_inputs(seed):
         await history.remove_faults()
         await cluster.advance(120)
 
-        # Every job needs the first one, directly or not.
-        end, good_before = cluster.now, dict(history.good)
+        end, done_before = cluster.now, dict(history.done)
         # A further run of a time that was asked for earlier, and has not succeeded, is still owed.
         owed = Counter(
             (run.name.split("/")[1], run.nominal_time)
             for run in await cluster.runs("default/")
             if "~" in run.name and run.state.name != "SUCCEEDED"
         )
-        made_before = dict(history.call_number)
         history.calls.clear()
-        await client.repair("j0", start, end)
+        history.early.clear()
+        await client.repair_undone("default/", from_time=start, to_time=end)
         if history.rng.random() < 0.3:
             await cluster.kill_leader()
         await cluster.advance(120)
+        await history.backfill_evicted_times(end)
 
+        calls = Counter(history.calls)
+        assert [each for each in calls if calls[each] > 1 + owed[each]] == []
+        assert [each for each in history.early if not history.may_start_early(each[0])] == []
+        left = await client.repair_undone("default/", from_time=start, to_time=end)
+        assert (left.steps, left.in_progress) == ((), False)
+        assert [each for each in calls if done_before.get(each) and not owed[each]] == []
         wanted = [
             (job, at) for job in history.jobs for at in history.times[job] if start < at <= end
         ]
-        assert [each for each in wanted if not history.good.get(each)] == []
-        calls = Counter(history.calls)
-        assert [each for each in calls if calls[each] > 1 + owed[each]] == []
-        # A good output is made again only if an input is newer. An earlier backfill may have made
-        # that input, and its run of this time may have failed unstarted and been evicted.
-        for job, at in calls:
-            if good_before.get((job, at)) and not owed[job, at]:
-                newest = max(
-                    (history.call_number.get(each, 0) for each in history.inputs(job, at)),
-                    default=0,
-                )
-                assert newest > made_before[job, at], (job, at)
+        assert [each for each in wanted if not history.done.get(each)] == []
 
         history.calls.clear()
-        again = await client.repair("j0", start, end)
         await cluster.advance(120)
-        assert (again.run_count, again.complete, again.in_progress) == (0, True, False)
-        assert history.calls == []
+        assert (left.complete, history.calls) == (True, [])

@@ -88,7 +88,7 @@ async def test_the_nodes_start_and_the_other_repair_and_its_incident_end(cluster
             return sorted([run.event.kind.name async for run in client.list_runs("stays/events")])
 
         async def has_ended():
-            repair = await client.repair("stays/report", start, validate_only=True)
+            repair = await client.repair_undone("stays/report", from_time=start, validate_only=True)
             return repair.complete and len(await events()) > 1
 
         assert await events() == ["BLOCKED"]

@@ -69,6 +69,15 @@ def test_both_tables_name_only_fields_that_exist():
     assert not listed() & exempt()
 
 
+def test_a_period_does_not_reach_a_leader_that_would_repair_the_whole_list():
+    newer_fields.refuse(job_pb2.RepairUndoneRequest(parent="pay", gap=True), 13)
+    for name in "from_time", "to_time":
+        request = job_pb2.RepairUndoneRequest(parent="pay", **{name: {}})
+        newer_fields.refuse(request, 14)
+        with pytest.raises(RequestError, match=f"too old for the field {name}"):
+            newer_fields.refuse(request, 13)
+
+
 @pytest.fixture
 def _made_up_rows(monkeypatch):
     names = "Job.finish_within Job.each_host Job.keep_runs Notify.after_failures"

@@ -3,7 +3,11 @@
 import re
 
 # Commands, options, Python names and parameters, and proto methods, messages and fields.
-WITHDRAWN: set[str] = set()
+# A method whose name something else still has is listed with its class.
+WITHDRAWN: set[str] = {
+    *("Client.repair", "JobRepair", "Repair", "RepairProblem"),
+    *("RepairJob", "RepairJobRequest", "RepairJobResponse"),
+}
 # Proto fields whose names other messages still use, as in "GetJobResponse.failures".
 WITHDRAWN_FIELDS: set[str] = set()
 # The new defaults of Python parameters, as in {("pause_job", "hold"): "True"}.
@@ -32,6 +36,8 @@ def without_withdrawn(interface):
 
 def _is_withdrawn(name):
     """A command takes its options with it, and a class its members."""
+    if name.endswith(tuple(each for each in WITHDRAWN if "." in each)):
+        return True
     return not WITHDRAWN.isdisjoint(re.split(r"[ :./]", name))
 
 

@@ -18,7 +18,7 @@ class Pipeline:
         self.ran, self.broken = [], set()
 
     async def serve(self):
-        async def step(ctx):
+        async def step(ctx, line=""):
             name = f"{ctx.job.partition('/')[2]} {ctx.nominal_time.astimezone(UTC):%d %H:%M}"
             if name in self.broken:
                 raise RuntimeError("broken")

@@ -58,13 +58,12 @@ async def test_the_grid_tells_a_failure_from_what_it_holds_up(site):
     assert re.search(r"default/mail +B  B\n", site.tocsin("job grid mail --from 2025-03-01").stdout)
 
 
-async def test_the_plan_lists_the_after_jobs_that_a_repair_starts(site):
-    words = "2 to start after its upstream job"
-    assert (await site.page("/grid?repair=plan")).count(words) == 2
+async def test_the_plan_names_the_jobs_that_a_repair_starts(site):
+    assert "Repair this period" in await site.page("/grid")
     plan = site.tocsin("job repair orders --from 2025-03-01 --dry-run").output
-    assert re.findall(rf"default/(\w+): {words}", plan) == ["publish", "mail"]
+    assert "then default/cleanup, default/report, default/publish" in plan
     site.failing.clear()
-    await site.client.repair("orders", FIRST)
+    await site.client.repair_undone("orders", from_time=FIRST)
     await site.cluster.advance("1m")
     assert (site.started.count("publish"), site.started.count("mail")) == (2, 2)
     assert {state for row in (await cells(site)).values() for state in row} == {"succeeded"}

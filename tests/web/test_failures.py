@@ -53,8 +53,8 @@ async def pipeline(site):
 
 
 def repair(label, first, last):
-    body = {"name": "default/ingest", "fromTime": first, "toTime": last}
-    return label, "JobService/RepairJob", body
+    body = {"parent": "default/ingest", "fromTime": first, "toTime": last}
+    return label, "", body
 
 
 async def test_a_failed_time_is_offered_for_as_long_as_it_blocks_a_job(site):

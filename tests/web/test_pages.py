@@ -189,8 +189,8 @@ async def test_bad_parameters_are_no_server_errors(web):
     ):
         for query in (f"{key}={value}" for key in keys for value in values):
             assert (await web.http(f"{path}?{query}", headers=zone)).status < 500, (path, query)
-    for key in ("job", "by", "page", "from", "to", "until"):
-        for query in (f"namespace=red&repair=plan&{key}={value}" for value in values):
+    for key in ("job", "by", "page", "from", "to"):
+        for query in (f"namespace=red&{key}={value}" for value in values):
             assert (await web.http(f"/grid?{query}", headers=zone)).status < 500, query
     for zone in ("..%2Fx", "Europe", "%00", "x" * 500):
         await text_of(web, "/", headers={"Cookie": f"tocsin_zone={zone}"})

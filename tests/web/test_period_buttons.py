@@ -1,4 +1,4 @@
-"""A button repairs a period without a plan, so there is none where the advice is a dry run."""
+"""No button offers to repair a period whose advice is to check something first."""
 
 import pytest
 
@@ -11,7 +11,7 @@ ADVICE = pytest.mark.parametrize(
     ("advice", "has_button"),
     [
         ({"command": COMMAND}, True),
-        ({"check": "check its plan first", "command": f"{COMMAND} --dry-run"}, False),
+        ({"check": "its run is no longer kept"}, False),
     ],
 )
 

@@ -34,4 +34,5 @@ async def test_the_grid_and_its_repair_name_a_gap(web):
     await asyncio.sleep(1.1)  # One of its times passes.
     await web.client.create_job(job)
     assert "tocsin job repair red/tick --gap" in await page(web, "/grid?job=red/tick")
-    assert "not run while the job was deleted" in await page(web, "/grid?job=red/tick&repair=plan")
+    period = {"parent": job.name, "fromTime": "2020-01-01T00:00:00Z"}
+    assert "tocsin job repair red/tick --gap" in await page(web, "/undone/plan", period)

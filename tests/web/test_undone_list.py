@@ -231,7 +231,12 @@ async def test_work_from_before_the_upgrade_keeps_its_advice_and_buttons(monkeyp
         await site.client.finalize_upgrade()
         await cluster.advance(5)
         loud, quiet = await sections(site)
-        assert (words(loud), words(quiet)) == (words(held[0]), words(held[1]))
+        # Only the advice for a time changes, because a held cluster refuses a period.
+        assert "tocsin run retry default/ingest/20250301T010000Z" in held[1]
+        for now, before in zip((loud, quiet), held, strict=True):
+            assert [each.partition("tocsin")[0] for each in words(now)] == [
+                each.partition("tocsin")[0] for each in words(before)
+            ]
         assert "Repair all" not in loud + quiet
         # A triggered run and the newest result page, as they did before the upgrade.
         (triggered, second), (first,) = entries(loud), entries(quiet)

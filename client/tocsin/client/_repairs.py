@@ -1,13 +1,12 @@
 """The `AsyncClient` methods that finish undone work, or write it off."""
 
-from collections.abc import Sequence
 from datetime import datetime
 
 from tocsin import _convert
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import ServiceCalls
 from tocsin.client._names import to_name
-from tocsin.types import Dismissal, Dismissed, Job, Repair, RepairPlan
+from tocsin.types import Dismissal, Dismissed, Job, RepairPlan
 from tocsin.v1 import job_pb2
 
 
@@ -17,6 +16,8 @@ class RepairCalls(ServiceCalls):
         parent: str,
         *,
         run: str = "",
+        from_time: datetime | None = None,
+        to_time: datetime | None = None,
         gap: bool = False,
         relist: bool = False,
         validate_only: bool = False,
@@ -28,12 +29,15 @@ class RepairCalls(ServiceCalls):
         attempt is stopped and then retried, and may already have had its effect.
 
         The work continues in the cluster. To follow it, call this with `validate_only` until
-        `in_progress` is false.
+        `in_progress` is false. With a period, also pass the plan's `to_time`.
 
         Args:
             parent: A job, or `NAMESPACE/`.
             run: Repair only this run. If it is not listed as undone but is running, its attempts
                 are restarted, or with `RUN@PART` only that part's.
+            from_time, to_time: Repair only these nominal times, both inclusive. That also runs the
+                failed, cancelled, skipped and missed ones that are not listed as undone. The
+                default and maximum of `to_time` is now. A period excludes `run`.
             gap: Also run the times at which a job was deleted. First check that no other job has
                 done their work.
             relist: Make each run list its parts again, and leave out the names that have succeeded.
@@ -42,69 +46,30 @@ class RepairCalls(ServiceCalls):
 
         Raises:
             NotFound: The job does not exist.
+            InvalidArgument: The period begins in the future, or has more than 10,000 jobs or
+                200,000 times without a success.
 
         Example:
             >>> client.repair_undone("report").complete
             True
+            >>> christmas = datetime(2026, 12, 25, tzinfo=UTC)
+            >>> client.repair_undone("report", from_time=christmas).run_count
+            0
         """
         request = job_pb2.RepairUndoneRequest(
             parent=await self._parent_of(to_name(parent)),
             run=run,
+            from_time=None if from_time is None else _convert.timestamp(from_time),
+            to_time=None if to_time is None else _convert.timestamp(to_time),
             gap=gap,
             relist=relist,
             validate_only=validate_only,
             request_id=request_id_or_new(request_id),
         )
+        await self._require_fields(request)
         done = await self._pool.call(lambda s: s.jobs.RepairUndone, request, within=self.timeout)
         done.plan.repeated &= bool(request_id)
         return _convert.read(RepairPlan, done.plan)
-
-    async def repair(
-        self,
-        name: str,
-        from_time: datetime,
-        to_time: datetime | None = None,
-        *,
-        other_jobs: Sequence[str] = (),
-        validate_only: bool = False,
-        request_id: str | None = None,
-    ) -> Repair:
-        """Starts running a pipeline's unsuccessful times again, and returns the plan.
-
-        It covers the job, the jobs below it, and the times that those need. Each time that failed
-        or was cancelled, skipped or missed runs with the current definition, upstream first. What
-        needs those times then runs again once. Repeating the call runs only what still fails.
-        Dismissed times are left out.
-
-        The repair continues in the cluster, and `cancel_backfill` stops it. To follow it, call
-        this with `validate_only` until `in_progress` is false.
-
-        Args:
-            from_time, to_time: Nominal times of the job, both inclusive. The default and maximum of
-                `to_time` is now.
-            other_jobs: Up to 99 more jobs of the same shard, each treated like `name`.
-            validate_only: Return the plan without changing anything.
-
-        Raises:
-            NotFound: A job does not exist.
-            InvalidArgument: The repair has more than 100 jobs or 20,000 runs.
-
-        Example:
-            >>> client.repair("report", datetime(2026, 12, 25, tzinfo=UTC)).run_count
-            0
-        """
-        request = job_pb2.RepairJobRequest(
-            name=to_name(name),
-            from_time=_convert.timestamp(from_time),
-            other_jobs=[other_jobs] if isinstance(other_jobs, str) else other_jobs,
-            validate_only=validate_only,
-            request_id=request_id_or_new(request_id),
-        )
-        if to_time is not None:
-            request.to_time.CopyFrom(_convert.timestamp(to_time))
-        response = await self._pool.call(lambda s: s.jobs.RepairJob, request, within=self.timeout)
-        response.repair.repeated &= bool(request_id)
-        return _convert.read(Repair, response.repair)
 
     async def dismiss(
         self,

@@ -235,7 +235,6 @@ class Client:
     list_occurrences = _blocking(AsyncClient.list_occurrences)
     audit_jobs = _blocking(AsyncClient.audit_jobs)
     explain = _blocking(AsyncClient.explain)
-    repair = _blocking(AsyncClient.repair)
     repair_undone = _blocking(AsyncClient.repair_undone)
     dismiss = _blocking(AsyncClient.dismiss)
     backfill = _blocking(AsyncClient.backfill)

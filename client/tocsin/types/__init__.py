@@ -62,10 +62,7 @@ from tocsin.types._undone import UndoneWork
 from tocsin.types._repairs import (
     Dismissal,
     Dismissed,
-    JobRepair,
-    Repair,
     RepairPlan,
-    RepairProblem,
     RepairStep,
 )
 from tocsin.types._history import ArchiveReach, JobChange
@@ -119,7 +116,6 @@ __all__ = [
     "JobAlert",
     "JobAudit",
     "JobChange",
-    "JobRepair",
     "JobResult",
     "JobTimes",
     "Losses",
@@ -142,9 +138,7 @@ __all__ = [
     "RateLimit",
     "ReconciledJob",
     "Reconciliation",
-    "Repair",
     "RepairPlan",
-    "RepairProblem",
     "RepairStep",
     "Restored",
     "RetryPolicy",

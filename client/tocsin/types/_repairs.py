@@ -7,88 +7,6 @@ from tocsin.types._jobs import Job
 
 
 @dataclass(frozen=True, kw_only=True)
-class RepairProblem:
-    """A scheduled time that has not succeeded.
-
-    Attributes:
-        time: The nominal time.
-        state: `failed`, `cancelled`, `skipped`, `missed` or `unknown`.
-        run, reason: Its run and that run's `reason`, if the run is still kept.
-    """
-
-    time: datetime
-    state: str
-    run: str = ""
-    reason: str = ""
-
-
-@dataclass(frozen=True, kw_only=True)
-class JobRepair:
-    """One job of a repair. Each of its times is in one count.
-
-    Attributes:
-        job: The job's name.
-        failed_count, cancelled_count: Times that ended so. They are run.
-        skipped_count: Times that were skipped or missed. They are run.
-        rerun_count: Times that are run again, because they need a time that is run.
-        restarted_count: Waiting times that take the current definition and wait for their needs
-            again.
-        succeeded_count, unfinished_count: Times that are left alone.
-        unknown_count: Times whose result is no longer known. They are never run.
-        paused_count: Times that have not fired because the job is paused.
-        following_count: Times without a run, which `after` starts once their upstream time is
-            repaired. They are not in `Repair.run_count`.
-        gap_count: Times that never ran because the job was deleted then. They are not run, and
-            `Repair.notes` has their backfill. It is a lower bound for a long gap.
-        dismissed_count: Unsuccessful times that a person has dismissed. They are not run.
-        left_out: None of its times is run, because the caller is not its operator.
-        problems: The first 20 unsuccessful times, and the first 20 unknown ones.
-    """
-
-    job: str
-    failed_count: int = 0
-    cancelled_count: int = 0
-    skipped_count: int = 0
-    rerun_count: int = 0
-    restarted_count: int = 0
-    succeeded_count: int = 0
-    unfinished_count: int = 0
-    unknown_count: int = 0
-    paused_count: int = 0
-    left_out: bool = False
-    problems: tuple[RepairProblem, ...] = ()
-    following_count: int = 0
-    gap_count: int = 0
-    dismissed_count: int = 0
-
-
-@dataclass(frozen=True, kw_only=True)
-class Repair:
-    """What a period of a pipeline still lacks, and what a repair runs.
-
-    Attributes:
-        job: The name of the job that was asked for.
-        from_time, to_time: The period, both inclusive.
-        jobs: The jobs that the caller may view, upstream first.
-        run_count: The number of times that the repair runs.
-        in_progress: Some of the times are running, or can start without further action.
-        complete: Every time has succeeded or is excluded, apart from gaps and dismissed times.
-        notes: What a repair cannot fix, such as a pause, and what to do about it.
-        repeated: The `request_id` had already begun a repair, so this call changed nothing.
-    """
-
-    job: str
-    from_time: datetime
-    to_time: datetime
-    jobs: tuple[JobRepair, ...] = ()
-    run_count: int = 0
-    in_progress: bool = False
-    complete: bool = False
-    notes: tuple[str, ...] = ()
-    repeated: bool = False
-
-
-@dataclass(frozen=True, kw_only=True)
 class RepairStep:
     """What a repair does about one entry of undone work.
 
@@ -96,8 +14,8 @@ class RepairStep:
         job: The job's name.
         action: `restart` (stop a stuck attempt, and retry), `retry`, `relist` (retry with a new
             list of parts), `backfill` (times without a run), `wait` (it is already being done),
-            `refuse`, or `leave` (it failed before the cluster kept this list, or is in the backoff
-            that its policy asked for).
+            `refuse`, or `leave` (it was dismissed, failed before the cluster kept this list, or is
+            in the backoff that its policy asked for).
         reason: Why it is refused or left alone, and what to do instead. Otherwise why it is undone.
         run: The run, if the work has had one.
         from_time, to_time: The first and last nominal time. None for a triggered run.
@@ -135,6 +53,7 @@ class RepairPlan:
         complete: No entry is left, apart from those with the action `leave`.
         notes: Warnings to show before the repair is confirmed.
         repeated: The `request_id` had already begun this repair.
+        to_time: The end of the period, if the repair has one.
     """
 
     parent: str
@@ -148,6 +67,7 @@ class RepairPlan:
     complete: bool = False
     notes: tuple[str, ...] = ()
     repeated: bool = False
+    to_time: datetime | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

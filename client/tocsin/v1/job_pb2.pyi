@@ -2318,7 +2318,7 @@ class CreateJobRequest(_message.Message):
     """Validate the request without changing anything. Default: false."""
     refuse_mistakes: _builtins.bool
     """Refuse a setting that is wrong nearly every time, as the command line does, unless the stored job
-    has it, the label `tocsin.intended` names it, or its namespace or queue is paused. Default: it
+    has it, the label `tocsin.intended` names it, or its namespace is paused. Default: it
     is a warning.
     """
     @_builtins.property
@@ -2446,7 +2446,7 @@ class UpdateJobRequest(_message.Message):
     """Validate the request without changing anything. Default: false."""
     refuse_mistakes: _builtins.bool
     """Refuse a setting that is wrong nearly every time, as the command line does, unless the stored job
-    has it, the label `tocsin.intended` names it, or its namespace or queue is paused. Default: it
+    has it, the label `tocsin.intended` names it, or its namespace is paused. Default: it
     is a warning.
     """
     @_builtins.property
@@ -5218,263 +5218,6 @@ class CancelBackfillResponse(_message.Message):
 Global___CancelBackfillResponse: _TypeAlias = CancelBackfillResponse  # noqa: Y015
 
 @_typing.final
-class RepairJobRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NAME_FIELD_NUMBER: _builtins.int
-    FROM_TIME_FIELD_NUMBER: _builtins.int
-    TO_TIME_FIELD_NUMBER: _builtins.int
-    OTHER_JOBS_FIELD_NUMBER: _builtins.int
-    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
-    REQUEST_ID_FIELD_NUMBER: _builtins.int
-    name: _builtins.str
-    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`. The repair
-    covers it, the jobs below it, and the times that those need: at most 100 jobs, of which it
-    examines 200,000 times and runs 20,000.
-    """
-    validate_only: _builtins.bool
-    """Return the plan without changing anything. Default: false."""
-    request_id: _builtins.str
-    """Required unless `validate_only` is set. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours,
-    repeating the request with the same ID has no further effect.
-    """
-    @_builtins.property
-    def from_time(self) -> _timestamp_pb2.Timestamp:
-        """Required. The job's earliest nominal time, inclusive."""
-
-    @_builtins.property
-    def to_time(self) -> _timestamp_pb2.Timestamp:
-        """The job's latest nominal time, inclusive. The default and maximum is now."""
-
-    @_builtins.property
-    def other_jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Up to 99 more jobs of the same shard, each treated like `name`."""
-
-    def __init__(
-        self,
-        *,
-        name: _builtins.str = ...,
-        from_time: _timestamp_pb2.Timestamp | None = ...,
-        to_time: _timestamp_pb2.Timestamp | None = ...,
-        other_jobs: _abc.Iterable[_builtins.str] | None = ...,
-        validate_only: _builtins.bool = ...,
-        request_id: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "name", b"name", "other_jobs", b"other_jobs", "request_id", b"request_id", "to_time", b"to_time", "validate_only", b"validate_only"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RepairJobRequest: _TypeAlias = RepairJobRequest  # noqa: Y015
-
-@_typing.final
-class RepairJobResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    REPAIR_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def repair(self) -> Global___Repair:
-        """The state of the period before this call changed anything."""
-
-    def __init__(
-        self,
-        *,
-        repair: Global___Repair | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["repair", b"repair"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["repair", b"repair"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RepairJobResponse: _TypeAlias = RepairJobResponse  # noqa: Y015
-
-@_typing.final
-class Repair(_message.Message):
-    """What a period of a pipeline still lacks, and what a repair runs. All fields are output only."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    JOB_FIELD_NUMBER: _builtins.int
-    FROM_TIME_FIELD_NUMBER: _builtins.int
-    TO_TIME_FIELD_NUMBER: _builtins.int
-    JOBS_FIELD_NUMBER: _builtins.int
-    RUN_COUNT_FIELD_NUMBER: _builtins.int
-    IN_PROGRESS_FIELD_NUMBER: _builtins.int
-    COMPLETE_FIELD_NUMBER: _builtins.int
-    NOTES_FIELD_NUMBER: _builtins.int
-    REPEATED_FIELD_NUMBER: _builtins.int
-    job: _builtins.str
-    """The job's full name."""
-    run_count: _builtins.int
-    """The number of times that the repair runs."""
-    in_progress: _builtins.bool
-    """Some of the times are running, or can start without further action."""
-    complete: _builtins.bool
-    """Every time has succeeded or is excluded, apart from those in a `JobRepair.gap_count`."""
-    repeated: _builtins.bool
-    """An earlier request with this ID began a repair, and this one changed nothing."""
-    @_builtins.property
-    def from_time(self) -> _timestamp_pb2.Timestamp:
-        """The earliest nominal time, inclusive."""
-
-    @_builtins.property
-    def to_time(self) -> _timestamp_pb2.Timestamp:
-        """The latest nominal time, inclusive."""
-
-    @_builtins.property
-    def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___JobRepair]:
-        """The jobs that the caller may view, upstream first."""
-
-    @_builtins.property
-    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """What a repair cannot fix, such as a pause, and what to do about it."""
-
-    def __init__(
-        self,
-        *,
-        job: _builtins.str = ...,
-        from_time: _timestamp_pb2.Timestamp | None = ...,
-        to_time: _timestamp_pb2.Timestamp | None = ...,
-        jobs: _abc.Iterable[Global___JobRepair] | None = ...,
-        run_count: _builtins.int = ...,
-        in_progress: _builtins.bool = ...,
-        complete: _builtins.bool = ...,
-        notes: _abc.Iterable[_builtins.str] | None = ...,
-        repeated: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "from_time", b"from_time", "in_progress", b"in_progress", "job", b"job", "jobs", b"jobs", "notes", b"notes", "repeated", b"repeated", "run_count", b"run_count", "to_time", b"to_time"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___Repair: _TypeAlias = Repair  # noqa: Y015
-
-@_typing.final
-class JobRepair(_message.Message):
-    """One job of a repair. Each of its times is in one count. All fields are output only."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    JOB_FIELD_NUMBER: _builtins.int
-    FAILED_COUNT_FIELD_NUMBER: _builtins.int
-    CANCELLED_COUNT_FIELD_NUMBER: _builtins.int
-    SKIPPED_COUNT_FIELD_NUMBER: _builtins.int
-    RERUN_COUNT_FIELD_NUMBER: _builtins.int
-    RESTARTED_COUNT_FIELD_NUMBER: _builtins.int
-    SUCCEEDED_COUNT_FIELD_NUMBER: _builtins.int
-    UNFINISHED_COUNT_FIELD_NUMBER: _builtins.int
-    UNKNOWN_COUNT_FIELD_NUMBER: _builtins.int
-    PAUSED_COUNT_FIELD_NUMBER: _builtins.int
-    LEFT_OUT_FIELD_NUMBER: _builtins.int
-    PROBLEMS_FIELD_NUMBER: _builtins.int
-    FOLLOWING_COUNT_FIELD_NUMBER: _builtins.int
-    GAP_COUNT_FIELD_NUMBER: _builtins.int
-    DISMISSED_COUNT_FIELD_NUMBER: _builtins.int
-    job: _builtins.str
-    """The job's full name."""
-    failed_count: _builtins.int
-    """Times that failed. They are run."""
-    cancelled_count: _builtins.int
-    """Times that were cancelled. They are run."""
-    skipped_count: _builtins.int
-    """Times that were skipped or missed. They are run."""
-    rerun_count: _builtins.int
-    """Times that succeeded or are running, but need a time that is run. They are run again."""
-    restarted_count: _builtins.int
-    """Times whose waiting run has an old definition, or needs a time that is run. The run takes the
-    current definition and waits for its needs again.
-    """
-    succeeded_count: _builtins.int
-    """Other times that succeeded."""
-    unfinished_count: _builtins.int
-    """Other times that are running or waiting."""
-    unknown_count: _builtins.int
-    """Times whose result is no longer known. They are never run."""
-    paused_count: _builtins.int
-    """Times that have not fired because the job is paused."""
-    left_out: _builtins.bool
-    """None of its times is run, because the caller is not its operator."""
-    following_count: _builtins.int
-    """Times without a run, which `after` starts once their upstream time is repaired. They are not in
-    `Repair.run_count`.
-    """
-    gap_count: _builtins.int
-    """Times that never ran because the job was deleted then. They are not run, and `Repair.notes` has
-    their backfill. It is a lower bound for a long gap.
-    """
-    dismissed_count: _builtins.int
-    """Unsuccessful times that a person has dismissed. They are not run."""
-    @_builtins.property
-    def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___RepairProblem]:
-        """The first 20 times that failed or were cancelled, skipped or missed, and the first 20 unknown."""
-
-    def __init__(
-        self,
-        *,
-        job: _builtins.str = ...,
-        failed_count: _builtins.int = ...,
-        cancelled_count: _builtins.int = ...,
-        skipped_count: _builtins.int = ...,
-        rerun_count: _builtins.int = ...,
-        restarted_count: _builtins.int = ...,
-        succeeded_count: _builtins.int = ...,
-        unfinished_count: _builtins.int = ...,
-        unknown_count: _builtins.int = ...,
-        paused_count: _builtins.int = ...,
-        left_out: _builtins.bool = ...,
-        problems: _abc.Iterable[Global___RepairProblem] | None = ...,
-        following_count: _builtins.int = ...,
-        gap_count: _builtins.int = ...,
-        dismissed_count: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "dismissed_count", b"dismissed_count", "failed_count", b"failed_count", "following_count", b"following_count", "gap_count", b"gap_count", "job", b"job", "left_out", b"left_out", "paused_count", b"paused_count", "problems", b"problems", "rerun_count", b"rerun_count", "restarted_count", b"restarted_count", "skipped_count", b"skipped_count", "succeeded_count", b"succeeded_count", "unfinished_count", b"unfinished_count", "unknown_count", b"unknown_count"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___JobRepair: _TypeAlias = JobRepair  # noqa: Y015
-
-@_typing.final
-class RepairProblem(_message.Message):
-    """A time that has not succeeded. All fields are output only."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    TIME_FIELD_NUMBER: _builtins.int
-    STATE_FIELD_NUMBER: _builtins.int
-    RUN_FIELD_NUMBER: _builtins.int
-    REASON_FIELD_NUMBER: _builtins.int
-    state: _builtins.str
-    """`failed`, `cancelled`, `skipped`, `missed` or `unknown`."""
-    run: _builtins.str
-    """The name of its run, if that is still kept."""
-    reason: _builtins.str
-    """That run's `reason`."""
-    @_builtins.property
-    def time(self) -> _timestamp_pb2.Timestamp:
-        """The nominal time."""
-
-    def __init__(
-        self,
-        *,
-        time: _timestamp_pb2.Timestamp | None = ...,
-        state: _builtins.str = ...,
-        run: _builtins.str = ...,
-        reason: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["reason", b"reason", "run", b"run", "state", b"state", "time", b"time"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RepairProblem: _TypeAlias = RepairProblem  # noqa: Y015
-
-@_typing.final
 class RepairUndoneRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5484,6 +5227,8 @@ class RepairUndoneRequest(_message.Message):
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     RELIST_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    TO_TIME_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """Required. A job, as `{namespace}/{job}`, or a namespace."""
     run: _builtins.str
@@ -5504,6 +5249,17 @@ class RepairUndoneRequest(_message.Message):
     """Make each run list its parts again, and leave out the names that have succeeded. With `run`,
     this also takes a failed or cancelled run that is not listed as undone. Default: false.
     """
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
+        """Repair only the period from this nominal time, inclusive, and also its failed, cancelled,
+        skipped and missed times that are not listed as undone. Not in the future, and not with `run`.
+        A period may have 10,000 jobs and 200,000 times without a success. Default: the whole list.
+        """
+
+    @_builtins.property
+    def to_time(self) -> _timestamp_pb2.Timestamp:
+        """The period's last nominal time, inclusive. It needs `from_time`. The default and maximum is now."""
+
     def __init__(
         self,
         *,
@@ -5513,10 +5269,12 @@ class RepairUndoneRequest(_message.Message):
         validate_only: _builtins.bool = ...,
         request_id: _builtins.str = ...,
         relist: _builtins.bool = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
+        to_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["gap", b"gap", "parent", b"parent", "relist", b"relist", "request_id", b"request_id", "run", b"run", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "gap", b"gap", "parent", b"parent", "relist", b"relist", "request_id", b"request_id", "run", b"run", "to_time", b"to_time", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5561,6 +5319,7 @@ class RepairPlan(_message.Message):
     COMPLETE_FIELD_NUMBER: _builtins.int
     NOTES_FIELD_NUMBER: _builtins.int
     REPEATED_FIELD_NUMBER: _builtins.int
+    TO_TIME_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """The job or namespace of the request."""
     step_count: _builtins.int
@@ -5589,6 +5348,10 @@ class RepairPlan(_message.Message):
     def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Warnings to show before the repair is confirmed."""
 
+    @_builtins.property
+    def to_time(self) -> _timestamp_pb2.Timestamp:
+        """The end of the period, if the request has one. Pass it as `to_time` to follow the repair."""
+
     def __init__(
         self,
         *,
@@ -5603,10 +5366,11 @@ class RepairPlan(_message.Message):
         complete: _builtins.bool = ...,
         notes: _abc.Iterable[_builtins.str] | None = ...,
         repeated: _builtins.bool = ...,
+        to_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "followers", b"followers", "in_progress", b"in_progress", "notes", b"notes", "parent", b"parent", "part_count", b"part_count", "repeated", b"repeated", "run_count", b"run_count", "step_count", b"step_count", "steps", b"steps", "stop_count", b"stop_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "followers", b"followers", "in_progress", b"in_progress", "notes", b"notes", "parent", b"parent", "part_count", b"part_count", "repeated", b"repeated", "run_count", b"run_count", "step_count", b"step_count", "steps", b"steps", "stop_count", b"stop_count", "to_time", b"to_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5639,8 +5403,8 @@ class RepairStep(_message.Message):
     action: _builtins.str
     """`restart` (stop a stuck attempt, and retry), `retry`, `relist` (retry with a new list of
     parts), `backfill` (times without a run), `wait` (it is already being done), `refuse`, or
-    `leave` (it is from before the upgrade to 0.9.0, or in the backoff that its policy asked for).
-    Later releases may add actions.
+    `leave` (it is dismissed, from before the upgrade to 0.9.0, or in the backoff that its policy
+    asked for). Later releases may add actions.
     """
     reason: _builtins.str
     """Why it is refused or left alone, and what to do instead. Otherwise why it is undone."""

@@ -161,11 +161,6 @@ class JobServiceStub:
                 request_serializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillResponse.FromString,
                 _registered_method=True)
-        self.RepairJob = channel.unary_unary(
-                '/tocsin.v1.JobService/RepairJob',
-                request_serializer=tocsin_dot_v1_dot_job__pb2.RepairJobRequest.SerializeToString,
-                response_deserializer=tocsin_dot_v1_dot_job__pb2.RepairJobResponse.FromString,
-                _registered_method=True)
         self.RepairUndone = channel.unary_unary(
                 '/tocsin.v1.JobService/RepairUndone',
                 request_serializer=tocsin_dot_v1_dot_job__pb2.RepairUndoneRequest.SerializeToString,
@@ -399,19 +394,10 @@ class JobServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def RepairJob(self, request, context):
-        """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
-        upstream first, and then what needs those times. The repair continues in the cluster, and
-        CancelBackfill stops it. Repeat the call with `validate_only` to follow it.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
     def RepairUndone(self, request, context):
-        """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
-        success and changes no idempotency key. The work continues in the cluster; repeat the call with
-        `validate_only` to follow it.
+        """Finishes the undone work of a job or namespace, or that of a period, with the current
+        definitions. It repeats no success and changes no idempotency key. The work continues in the
+        cluster; repeat the call with `validate_only` to follow it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -592,11 +578,6 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.CancelBackfill,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.CancelBackfillResponse.SerializeToString,
-            ),
-            'RepairJob': grpc.unary_unary_rpc_method_handler(
-                    servicer.RepairJob,
-                    request_deserializer=tocsin_dot_v1_dot_job__pb2.RepairJobRequest.FromString,
-                    response_serializer=tocsin_dot_v1_dot_job__pb2.RepairJobResponse.SerializeToString,
             ),
             'RepairUndone': grpc.unary_unary_rpc_method_handler(
                     servicer.RepairUndone,
@@ -1311,33 +1292,6 @@ class JobService:
             '/tocsin.v1.JobService/CancelBackfill',
             tocsin_dot_v1_dot_job__pb2.CancelBackfillRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.CancelBackfillResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def RepairJob(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/tocsin.v1.JobService/RepairJob',
-            tocsin_dot_v1_dot_job__pb2.RepairJobRequest.SerializeToString,
-            tocsin_dot_v1_dot_job__pb2.RepairJobResponse.FromString,
             options,
             channel_credentials,
             insecure,

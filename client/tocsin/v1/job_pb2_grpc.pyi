@@ -116,15 +116,10 @@ class JobServiceStub:
     """Stops a job's backfills and cancels their waiting runs, in the jobs for which the caller is an
     operator. Running attempts continue.
     """
-    RepairJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.RepairJobRequest, _job_pb2.RepairJobResponse]
-    """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
-    upstream first, and then what needs those times. The repair continues in the cluster, and
-    CancelBackfill stops it. Repeat the call with `validate_only` to follow it.
-    """
     RepairUndone: _grpc.UnaryUnaryMultiCallable[_job_pb2.RepairUndoneRequest, _job_pb2.RepairUndoneResponse]
-    """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
-    success and changes no idempotency key. The work continues in the cluster; repeat the call with
-    `validate_only` to follow it.
+    """Finishes the undone work of a job or namespace, or that of a period, with the current
+    definitions. It repeats no success and changes no idempotency key. The work continues in the
+    cluster; repeat the call with `validate_only` to follow it.
     """
     ListProblems: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListProblemsRequest, _job_pb2.ListProblemsResponse]
     """Lists the jobs that are undone, blocked or overdue, grouped by what to act on. A monitor gets
@@ -237,15 +232,10 @@ class JobServiceAsyncStub(JobServiceStub):
     """Stops a job's backfills and cancels their waiting runs, in the jobs for which the caller is an
     operator. Running attempts continue.
     """
-    RepairJob: _aio.UnaryUnaryMultiCallable[_job_pb2.RepairJobRequest, _job_pb2.RepairJobResponse]  # type: ignore[assignment]
-    """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
-    upstream first, and then what needs those times. The repair continues in the cluster, and
-    CancelBackfill stops it. Repeat the call with `validate_only` to follow it.
-    """
     RepairUndone: _aio.UnaryUnaryMultiCallable[_job_pb2.RepairUndoneRequest, _job_pb2.RepairUndoneResponse]  # type: ignore[assignment]
-    """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
-    success and changes no idempotency key. The work continues in the cluster; repeat the call with
-    `validate_only` to follow it.
+    """Finishes the undone work of a job or namespace, or that of a period, with the current
+    definitions. It repeats no success and changes no idempotency key. The work continues in the
+    cluster; repeat the call with `validate_only` to follow it.
     """
     ListProblems: _aio.UnaryUnaryMultiCallable[_job_pb2.ListProblemsRequest, _job_pb2.ListProblemsResponse]  # type: ignore[assignment]
     """Lists the jobs that are undone, blocked or overdue, grouped by what to act on. A monitor gets
@@ -507,25 +497,14 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
-    def RepairJob(
-        self,
-        request: _job_pb2.RepairJobRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_job_pb2.RepairJobResponse, _abc.Awaitable[_job_pb2.RepairJobResponse]]:
-        """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
-        upstream first, and then what needs those times. The repair continues in the cluster, and
-        CancelBackfill stops it. Repeat the call with `validate_only` to follow it.
-        """
-
-    @_abc_1.abstractmethod
     def RepairUndone(
         self,
         request: _job_pb2.RepairUndoneRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.RepairUndoneResponse, _abc.Awaitable[_job_pb2.RepairUndoneResponse]]:
-        """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
-        success and changes no idempotency key. The work continues in the cluster; repeat the call with
-        `validate_only` to follow it.
+        """Finishes the undone work of a job or namespace, or that of a period, with the current
+        definitions. It repeats no success and changes no idempotency key. The work continues in the
+        cluster; repeat the call with `validate_only` to follow it.
         """
 
     @_abc_1.abstractmethod

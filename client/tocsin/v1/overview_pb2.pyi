@@ -808,7 +808,7 @@ class GraphNode(_message.Message):
     state: _builtins.str
     """The first of these that one of its matching times has: `failed`, `cancelled`, `missed`,
     `skipped`, `paused`, `retry_wait`, `leased`, `waiting` (for its needs), `pending`, `out_of_date`
-    (it succeeded, but a repair has yet to run it on repaired input), `unknown`, `not_due`,
+    (it succeeded, but a repair has since replaced its input), `unknown`, `not_due`,
     `handled` (before a restore), `succeeded` or `excluded`. Otherwise `no_run`.
     """
     count: _builtins.int

@@ -15,6 +15,7 @@ from tocsin_node.core.rules.pipelines.needs import unmet_cause
 from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import advice
+from tocsin_node.planning.graph import Span
 from tocsin_node.planning.needs import Gap, Judge, Why, time_text
 from tocsin_node.planning.undone import Row
 
@@ -153,9 +154,10 @@ class Causes:
         if gap.why in _REPAIRED and self._is_dismissed(gap):
             return advice.for_dismissed_input(gap.job, waiter)
         if gap.why in _REPAIRED:
-            last_ms = last_ms or self.last_ms(blockage)
+            times = Span(gap.time_ms, last_ms or self.last_ms(blockage))
             alike_ms = gap.last_ms or gap.time_ms
-            return advice.for_times(self.state, gap.job, gap.time_ms, last_ms, alike_ms=alike_ms)
+            run = blockage.run if gap.is_failure else None
+            return advice.for_times(self.state, gap.job, times, alike_ms=alike_ms, run=run)
         override = advice.for_unknown_input(gap.job, waiter.name)
         return {
             Why.DELETED: override,

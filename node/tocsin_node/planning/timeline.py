@@ -122,14 +122,23 @@ class Timeline:
         start = bisect_left(self._singles, first_ms, key=_time)
         return self._singles[start : bisect_right(self._singles, last_ms, key=_time)]
 
-    def times(self, first_ms: int, last_ms: int) -> Iterator[TimeState]:
-        """Each time between two instants, inclusive, oldest first."""
-        plain = (
-            part.at(time_ms)
-            for part, after_ms, until_ms in self._pieces(first_ms, last_ms)
-            for time_ms in part.table.between(after_ms, until_ms)
-        )
+    def times(
+        self, first_ms: int, last_ms: int, *, skips_successes: bool = False
+    ) -> Iterator[TimeState]:
+        """Each time between two instants, inclusive, oldest first.
+
+        Args:
+            skips_successes: a stretch of successes yields only its first time.
+        """
+        plain = self._plain_times(first_ms, last_ms, skips_successes=skips_successes)
         return merge(self.singles_in(first_ms, last_ms), plain, key=_time)
+
+    def _plain_times(
+        self, first_ms: int, last_ms: int, *, skips_successes: bool
+    ) -> Iterator[TimeState]:
+        for part, after_ms, until_ms in self._pieces(first_ms, last_ms):
+            most = 1 if skips_successes and part.like.state == "succeeded" else None
+            yield from map(part.at, islice(part.table.between(after_ms, until_ms), most))
 
     def stretches(self, first_ms: int, last_ms: int, most: int) -> Iterator[Stretch]:
         """The same times in groups, in no order. It counts about `most`, but misses no state."""

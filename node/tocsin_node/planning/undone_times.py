@@ -6,7 +6,7 @@ Generators yield between small steps, and the state may change during each pause
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from tocsin_node.core.model import (
@@ -26,6 +26,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind, Remainder, Source, overlaps
 from tocsin_node.planning import deletions
 from tocsin_node.planning.downstream import RUNS_MAX
+from tocsin_node.planning.graph import Span
 from tocsin_node.planning.states import JobStates
 from tocsin_node.schedule import Timetable, exclusion_of
 
@@ -34,6 +35,10 @@ _NOT_DONE = ("failed", "cancelled", "skipped", "missed", "unknown", "excluded")
 _CHANGED = (
     "the job's schedule no longer has these times; do what is still needed by hand, and then "
     "dismiss them"
+)
+_TOO_LONG = (
+    f"the period begins after the first {2 * RUNS_MAX:,} of these times; repair or dismiss the "
+    "earlier ones first, or run it with job backfill"
 )
 
 
@@ -53,6 +58,22 @@ class Found:
     upstream: str = ""
     upstream_is_busy: bool = False  # an unfinished upstream run will start one of the others
     problem: str = _CHANGED
+
+    def within(self, entry: Entry, period: Span) -> tuple[Found, list[int] | None]:
+        """Narrows the times to a period, and returns the entry's undone times in it too.
+
+        Those are None if they are not known.
+        """
+        first_ms, last_ms = period
+        is_cut = len(self.all_times) >= 2 * RUNS_MAX
+        if is_cut:  # The last time's successor is not known, so the entry cannot be divided there.
+            last_ms = min(last_ms, self.all_times[-2])
+        times = self.times[bisect_left(self.times, first_ms) : bisect_right(self.times, last_ms)]
+        start, end = bisect_left(self.all_times, first_ms), bisect_right(self.all_times, last_ms)
+        owed = list(filter(entry.has, self.all_times[start:end]))
+        if not owed and last_ms < period.last_ms:
+            return replace(self, times=[], problem=_TOO_LONG), None
+        return replace(self, times=times), owed if self.all_times else None
 
 
 class UndoneTimes:

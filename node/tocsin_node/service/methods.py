@@ -146,7 +146,6 @@ _ROWS = (
         "JobService/ApplyJobs", Effect.WRITE, Route.LEADER, p.per_item(Role.EDITOR), Scope.SPANS
     ),
     Method("JobService/BackfillJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
-    Method("JobService/RepairJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/RepairUndone", Effect.WRITE, Route.LEADER, p.operator(p.of_parent)),
     Method("JobService/GetBackfill", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
     Method("JobService/CancelBackfill", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),

@@ -77,7 +77,7 @@ async def repair(sim, job):
     life = sim.history.jobs.get(job)
     if life is not None and life.definition.schedules:
         since = sim.now() - timedelta(milliseconds=sim.rng.randint(1_000, 10_000))
-        await sim.user_of(job).repair(job, since)
+        await sim.user_of(job).repair_undone(job, from_time=since)
 
 
 ACTIONS = (

@@ -63,7 +63,7 @@ class Backfills(Check):
         run.request = request = request or repair_of(self.history, run)
         assert request, f"nobody backfilled {run}"
         assert request.user.may_use(run.name), f"{request.user.name} has backfilled {run}"
-        if run.is_again and request.method in ("repair", "repair_undone"):
+        if run.is_again and request.method == "repair_undone":
             assert "~repair-" in run.name, f"nobody backfilled {run}"
         elif run.is_again:
             assert (request, life, time_ms) not in self._made, f"{run} was created twice"

@@ -125,7 +125,7 @@ class Cancellations(Check):
 
     def entry_applied(self):
         for request in self.history.requests:
-            if request.method in ("backfill", "repair"):
+            if request.method in ("backfill", "repair_undone"):
                 self._backfills.add(request)
             if request.method == "resume_job" and request.skip:
                 life = self.history.jobs.get(request.name)

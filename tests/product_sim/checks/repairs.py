@@ -1,9 +1,11 @@
-"""pipelines.md, "Repair it": a repair runs each unsuccessful time, and only what it promises."""
+"""repair.md, "Repair a period": a repair runs each unsuccessful time, and only what it promises."""
 
 from tests.product_sim import site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.definitions import is_left_out, nominal_times
 from tests.product_sim.model import ms
+from tocsin_node.core import shares
+from tocsin_node.core.rules.resources import capacity
 
 
 def repair_of(history, run):
@@ -42,12 +44,12 @@ class Repairs(Check):
             self.history.repairs.append(request)
         if request.method in ("repair_undone", "dismiss"):
             self.history.verbs.append(request)
-        if request.method != "repair":
+        if request.method != "repair_undone" or request.from_time is None:
             return
-        request.again = request.downstream = False  # its runs follow the ledger, like plain ones
-        self.history.repairs.append(request)
-        life = self.history.jobs.get(request.name)
-        if life is not None and life.definition.schedules and not self._leaves_out(request, life):
+        for life in self.history.jobs.values():
+            is_named = request.parent in (life.name, f"{site.team_of(life.name)}/")
+            if not (is_named and life.definition.schedules) or self._leaves_out(life):
+                continue
             times = (
                 time for time in life.times.keys() - life.excluded if time >= ms(request.from_time)
             )
@@ -82,20 +84,36 @@ class Repairs(Check):
         self._forget(lambda request, owner: owner is life)
 
     def answered(self, request):
-        if request.method == "repair":
+        if request.method == "repair_undone":
             self._forget(
-                lambda other, life: (
-                    other is request and (request.error or self._leaves_out(request, life))
-                )
+                lambda other, life: other is request and (request.error or self._leaves_out(life))
             )
+            self._forget_refused(request)
         elif request.method == "reconcile_runs" and request.reply:
             for each in request.reply.jobs:
                 if each.row_count and (life := self.history.jobs.get(each.job)):
                     self._withdrawn.update((life, time) for time in _off_schedule_ends(life))
 
-    def _leaves_out(self, request, life):
-        """A repair of several jobs leaves out those that a deploy has removed."""
-        return bool(request.other_jobs) and life.paused and life.name in self._pruned
+    def entry_applied(self):
+        """repair.md: a retry needs room among the pending runs, even if the plan had found some."""
+        for (request, life), times in self._owed.items():
+            if times and request in self.history.requests:
+                state = self.sim.replicas.state_of(site.team_of(life.name))
+                if capacity.refusal(state, shares.PENDING_RUNS, life.name) is not None:
+                    times -= {time for time in times if life.result_at(time) is not None}
+
+    def _leaves_out(self, life):
+        """A repair leaves out the jobs that a deploy has removed."""
+        return life.paused and life.name in self._pruned
+
+    def _forget_refused(self, request):
+        """repair.md: what cannot run with its keys is refused. Skipped times always can."""
+        steps = request.reply.steps if request.reply else ()
+        for step in (step for step in steps if step.action == "refuse" and step.from_time):
+            for (other, life), times in self._owed.items():
+                if other is request and life.name == step.job:
+                    within = (t for t in times if ms(step.from_time) <= t <= ms(step.to_time))
+                    times -= {t for t in within if life.result_at(t) is not None}
 
     def _forget(self, is_gone):
         self._owed = {key: times for key, times in self._owed.items() if not is_gone(*key)}

@@ -183,12 +183,13 @@ class Refusals(Check):
     )
 
     FIELDS = ("params", "only", "resume_time")  # an edit, or a delay, can make these invalid
+    NEED_TIMES = (("repair_undone", "from_time"), ("backfill", "name"))  # methods and fields
 
     def answered(self, request):
         error = request.error
         if isinstance(error, NotAllowed):
             assert request.user.name != "admin", f"the admin was refused: {error}"
-        elif request.method in ("repair", "backfill") and error and error.field == "name":
+        elif error and (request.method, error.field) in self.NEED_TIMES:
             assert "no scheduled times" in error.message, f"{request.method}: {error}"
         elif request.method == "trigger" and error and error.reason == "JOB_HAS_UNDONE_TIMES":
             may_repeat = not request.only or _may_owe_part(self.history, request)

@@ -163,18 +163,19 @@ def trigger(sim, job):
 
 
 def repair(sim, job):
-    period = some_times(sim, job)
+    first, last = some_times(sim, job)
     if sim.rng.random() < 0.7:
         sim.failure_rates.clear()
-    sim.call(job, "repair", job, *period, validate_only=True)
-    sim.call(job, "repair", job, *period)
+    parent = job if first.hour % 2 else f"{job.partition('/')[0]}/"
+    sim.call(job, "repair_undone", parent, from_time=first, to_time=last, validate_only=True)
+    sim.call(job, "repair_undone", parent, from_time=first, to_time=last)
 
 
 def repair_one_by_one(sim, job):
     life = sim.history.jobs.get(job)
     times = [time for time in life.times.values() if time.state != "succeeded"] if life else []
     for time in times[-4:]:
-        sim.call(job, "repair", job, instant(time.ms), instant(time.ms))
+        sim.call(job, "repair_undone", job, from_time=instant(time.ms), to_time=instant(time.ms))
 
 
 def interrupted_repair(sim, job):

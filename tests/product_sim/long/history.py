@@ -34,9 +34,6 @@ class Time:
     ran_again: bool = False  # `result` is that of a new run for this time alone
     end_index: int = 0
     input_index: int = 0  # when the run that gave the result was released
-    newest_input_index: int = 0  # the same for any success, which an older run may have outlasted
-    outdated_index: int = 0  # the last repair that has replaced one of its inputs
-    input_restarted: bool = False  # a repair began while an input waited with an old definition
     awaited_index: int = 0  # the last repair that found a run waiting for its failed backfill
     expected_index: int = 0  # the last repair that began while it had a pending run
     handled_index: int = 0  # when `--skip-until` took it from a run
@@ -62,10 +59,6 @@ class Time:
     @property
     def is_awaited(self):
         return self.awaited_index > self.end_index
-
-    @property
-    def is_out_of_date(self):
-        return self.state == "succeeded" and self.newest_input_index < self.outdated_index
 
 
 @dataclass(eq=False)
@@ -201,7 +194,7 @@ class History:
         self._stored.clear()
         self.ended.clear()
         apply_payloads(self.state, self.index, *entry)
-        if self.index in self.state.wide and (request := self.asked("repair")):
+        if self.index in self.state.wide and (request := self.asked("repair_undone")):
             self.repairs[self.index] = request.user.name
             self._note_waiting_runs()
         for name, record in self._stored:
@@ -220,8 +213,6 @@ class History:
         for waiting in (run for run in self.runs.values() if run.state == "PENDING"):
             for time in waiting.times:
                 time.expected_index = self.index
-                runs = (run for each in self.inputs(time) for run in each.unfinished)
-                time.input_restarted |= any(r.shown.version < max(r.life.versions) for r in runs)
                 backfill = waiting.shown.origin.rerun
                 for each in self.inputs(time) if backfill and backfill not in self.repairs else ():
                     if each.by_backfill.get(backfill) in ("failed", "cancelled"):
@@ -333,8 +324,6 @@ class History:
         self._tell("ended", run, f"{run.state} {shown.reason}")
         if shown.stage.is_handled:
             self._hand_over(run, list(run.times))
-        # Retrying a covering run does not repair a time that has succeeded on its own.
-        repaired = [t for t in run.times if len(run.times) == 1 or t.result != "succeeded"]
         never_started = result == "cancelled" and not shown.last_token
         for time in run.times:
             time.unfinished.remove(run)
@@ -343,11 +332,7 @@ class History:
             if never_started and (time.end_index if shown.upstream else "~" in shown.name):
                 continue
             time.result, time.input_index = result, run.input_index
-            if result == "succeeded":
-                time.newest_input_index = max(time.newest_input_index, run.input_index)
             time.end_index, time.ran_again = self.index, "~" in shown.name
-        if result == "succeeded" and shown.origin.rerun in self.repairs:
-            self._outdate(run, repaired, shown.origin.rerun)
 
     def _hand_over(self, run, times):
         """recovery.md: `--skip-until` takes times from a run. An `after` job keeps no result."""
@@ -359,15 +344,6 @@ class History:
             time.handled_index = self.index
             if not time.end_index:
                 time.result = "handled"
-
-    def _outdate(self, run, repaired, repair):
-        """pipelines.md: a time that needs a repaired one runs again, if the user may run it."""
-        for life in self.jobs.values():
-            is_below = any(need.job == run.life.name for need in self._sim.jobs[life.name].needs)
-            if is_below and self._sim.users[self.repairs[repair]].may_use(life.name):
-                for time in life.times.values():
-                    if any(each in repaired for each in self.inputs(time)):
-                        time.outdated_index = max(time.outdated_index, repair)
 
     def _tell(self, event, subject, *details):
         self._sim.note(f"entry {self.index}: {subject} {event} {' '.join(map(str, details))}")

@@ -41,22 +41,11 @@ def is_crowded_out(history, time):
         versions > ledger.SPANS_MAX
         or unusual > retention.RESULTS_MAX
         or versions + 2 * unusual >= ledger.RANGES_MAX
-        or sum(_may_have_been_marked(history, each) for each in later) > retention.OUT_OF_DATE_MAX
     )
 
 
 def _ended_before(time, other):
     return 0 < time.end_index < (other.end_index or math.inf)
-
-
-def _may_have_been_marked(history, time):
-    """A repair also marks a time whose first run is still waiting for the repaired input."""
-    return (
-        not time.is_plain
-        or time.outdated_index > 0
-        or time.input_restarted
-        or may_be_stale(history, time)
-    )
 
 
 def may_be_stale(history, time):

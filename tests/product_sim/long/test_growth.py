@@ -58,16 +58,16 @@ def _week(sim, number):
         sim.failure_rates = dict.fromkeys((failing, "alpha/broken", "alpha/mail"), 1)
         sim.call(None, "trigger", "alpha/mail")
         sim.pass_time(DAY_MS)
-    sim.call(None, "repair", "alpha/extract", began)
+    sim.call(None, "repair_undone", "alpha/", from_time=began)
     sim.call(None, "pause_job", "alpha/extract", hold=False)
     sim.pass_time(DAY_MS)
     del sim.failure_rates["alpha/load"]
     sim.call(None, "resume_job", "alpha/extract", skip=True)
     sim.pass_time(DAY_MS)
     sim.call(None, "pause_job", "alpha/report", hold=True)
-    sim.call(None, "repair", "alpha/extract", began + timedelta(days=2))
+    sim.call(None, "repair_undone", "alpha/", from_time=began + timedelta(days=2))
     sim.pass_time(0)
-    sim.call(None, "cancel_backfill", "alpha/extract")  # leaves a time out of date for good
+    sim.call(None, "cancel_backfill", "alpha/extract")
     sim.call(None, "resume_job", "alpha/report")
     sim.call(None, "delete_job", temporary, cancel_active_runs=True, keep_archived_runs=False)
     sim.call(

@@ -6,14 +6,13 @@ from itertools import pairwise
 
 from tests.product_sim.long import memory
 from tests.product_sim.long.checks import Check
-from tests.product_sim.long.schedules import between, ms, text
+from tests.product_sim.long.schedules import between, ms
 
 _SAME = {
     "covered": "succeeded",
     "missed": "skipped",
     **dict.fromkeys(("retry_wait", "leased", "waiting", "pending"), "unfinished"),
 }
-_LACKING = "failed", "cancelled", "skipped", "rerun", "restarted", "unfinished", "unknown"
 
 
 class View(Check):
@@ -34,10 +33,6 @@ class View(Check):
             return memory.may_be_unknown(self.history, time)
         if state == "handled" and time.has_handled_retry:
             return True
-        if state == "out_of_date":
-            return time.state in ("succeeded", "handled") and memory.may_be_stale(
-                self.history, time
-            )
         if state == "cancelled" and time.state == "skipped":
             # A time from before its job existed has only its backfill to show.
             is_early = time.ms <= self.history.jobs[time.job].create_ms
@@ -88,7 +83,7 @@ class Grid(View):
         assert all(each.state != "failed" for each in times), f"a gap hides one of {times}"
 
     def _judge_cell(self, job, cell, times):
-        good = [time for time in times if time.state == "succeeded" and not time.is_out_of_date]
+        good = [time for time in times if time.state == "succeeded"]
         assert cell.succeeded_count <= len(good), f"{job} has too many successes: {times}, {cell}"
         if cell.state in ("succeeded", "covered"):
             assert good == times, f"{times} are shown as {cell.state}"
@@ -128,41 +123,27 @@ class Audit(View):
 
 
 class Plans(View):
-    method = "repair"
+    method = "repair_undone"
 
     def judge(self, request, plan):
-        history, period = self.history, (ms(plan.from_time), ms(plan.to_time))
-        for part in plan.jobs:
-            for problem in part.problems:
-                time = history.jobs[part.job].times.get(ms(problem.time))
-                if time is None:
-                    is_trigger = ms(problem.time) in history.jobs[part.job].triggers_ms
-                    is_true = is_trigger or problem.state == "unknown"
-                else:
-                    is_true = self.may_show(time, problem.state) or any(
-                        result == problem.state
-                        for backfill, result in time.by_backfill.items()
-                        if backfill and backfill not in history.repairs
-                    )
-                what = time or f"{part.job} at {text(ms(problem.time))}"
-                assert is_true, f"{what} is listed as {problem.state}"
-        lacking = {p.job for p in plan.jobs if any(getattr(p, f"{k}_count") for k in _LACKING)}
-        for name in filter(request.user.may_use, self._with_below(request.name)):
+        history, period = self.history, (ms(request.from_time), ms(plan.to_time))
+        for step in plan.steps:
+            if step.action == "backfill":
+                ends = {ms(step.from_time), ms(step.to_time)}
+                for time in filter(None, map(history.jobs[step.job].times.get, ends)):
+                    assert time.state != "succeeded", f"the repair backfills {time}"
+        for name in history.jobs:
+            if request.parent not in (name, f"{name.partition('/')[0]}/"):
+                continue
+            steps = [step for step in plan.steps if step.job == name and step.from_time]
             for time in self.times(name, *period):
-                is_done = time.state in ("succeeded", "handled") and not time.is_out_of_date
-                if is_done or time.has_handled_retry or memory.may_vanish(history, time):
+                is_done = time.state in ("succeeded", "handled") or time.has_handled_retry
+                if is_done or time.unfinished or memory.may_vanish(history, time):
                     continue
                 assert not plan.complete, f"the repair is complete without {time}"
-                assert name in lacking, f"the repair finds nothing wrong with {time}"
-                is_left = not (plan.run_count or time.unfinished or history.state.wide_active)
-                if is_left and self.sim.jobs[name].schedules:
-                    assert self.may_show(time, "unknown"), f"the repair leaves out {time}"
-
-    def _with_below(self, name):
-        yield name
-        for job in map(self.sim.jobs.get, self.history.jobs):
-            if any(each.job == name for each in (*job.needs, *job.after)):
-                yield from self._with_below(job.name)
+                is_named = any(ms(step.from_time) <= time.ms <= ms(step.to_time) for step in steps)
+                is_cut = plan.step_count > len(plan.steps)
+                assert is_named or is_cut, f"the repair finds nothing wrong with {time}"
 
 
 class LastResults(View):

@@ -210,8 +210,8 @@ async def outage(episode, rng):
     await episode.sim.settle()
     episode.is_broken = False
     await episode.call("pause_queue", episode.team, kind="NAMESPACE")
-    plan = await episode.call("repair", job.name, began)
-    if plan and any(each.unknown_count for each in plan.jobs):
+    plan = await episode.call("repair_undone", job.name, from_time=began)
+    if plan and any(step.action == "refuse" for step in plan.steps):
         episode.refused("UNKNOWN_TIMES")
     if rng.random() < 0.7:
         await episode.fire([job], rng.randint(1, 4))

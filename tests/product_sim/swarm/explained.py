@@ -11,7 +11,7 @@ from tests.product_sim import definitions, site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.model import ms
 
-REPEATING = ("repair", "backfill", "retry_runs", "retry_matching", "repair_undone")
+REPEATING = ("backfill", "retry_runs", "retry_matching", "repair_undone")
 
 
 class Explained(Check):
@@ -96,17 +96,11 @@ class Explained(Check):
         elif request.method == "retry_runs":
             named = set(map(_job_of, request.names))
         else:
-            named = {request.name, *getattr(request, "other_jobs", ())}
+            named = {request.name}
         count = int(context.job in named and _selects(request, context))
-        if request.method == "repair":
-            # The jobs below, what those need, and whatever needs a repaired time.
-            below = self._linked(named, down=True)
-            above = self._linked(named | below, down=False)
-            linked = below | above | self._linked(above, down=True)
-        elif context.upstream_run or getattr(request, "downstream", False):
-            linked = self._linked(named, down=True)
-        else:
+        if not (context.upstream_run or getattr(request, "downstream", False)):
             return count
+        linked = self._below(named)
         # An `after` run can be retried, and also be started again by its upstream run.
         if context.upstream_run:
             return count + (context.job in linked)
@@ -117,12 +111,14 @@ class Explained(Check):
         jobs = {job for job, _ in self.sim.definitions}
         named = {job for job in jobs if request.parent in (job, f"{site.team_of(job)}/")}
         is_named = context.job in named and context.run.startswith(request.run)
-        return is_named + (context.job in self._linked(named, down=True))
+        if request.from_time is not None:
+            is_named = is_named and context.nominal_time is not None and _selects(request, context)
+        return is_named + (context.job in self._below(named))
 
-    def _linked(self, names, *, down):
-        """The jobs below or above these, by any definition that was written."""
+    def _below(self, names):
+        """The jobs below these, by any definition that was written."""
         links = {
-            (upstream, job.name) if down else (job.name, upstream)
+            (upstream, job.name)
             for job in self.sim.definitions.values()
             for upstream in definitions.upstream_of(job)
         }
@@ -145,7 +141,7 @@ def _selects(request, context):
     if context.nominal_time is None:
         return bool(context.upstream_run)
     to_time = request.to_time
-    if request.method == "repair" and request.reply:
+    if request.method == "repair_undone" and request.reply:
         to_time = to_time or request.reply.to_time  # The default is the time of the request.
     ends_before = to_time is not None and to_time < context.covers_from
     return ms(request.from_time) <= ms(context.covers_to) and not ends_before

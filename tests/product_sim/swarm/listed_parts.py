@@ -39,6 +39,7 @@ class Listing:
         rng = random.Random(f"listing {seed}")
         self.lists = Lists(seed)
         self.features = list(dict.fromkeys([*self.features, "parts"]))
+        self.actions = [each for each in self.actions if each is not actions.backfills.repair]
         self.actions += rng.sample((*runs.ACTIONS, *[actions.fill_payload_quota] * 3), 3)
         if rng.random() < 0.5:
             self.actions += [runs.retry, runs.retry_all, runs.cancel_and_retry]

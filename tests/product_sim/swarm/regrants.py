@@ -12,7 +12,7 @@ from tests.product_sim.swarm.twins import Variation
 from tocsin.access import AccessPolicy, NamespacePolicy
 
 WORK_WITHOUT_GRANT = ("trigger", "cancel_by_key")
-NEED_HISTORY = ("retry_matching", "repair", "resume_job")  # which only --reinstate returns
+NEED_HISTORY = ("retry_matching", "repair_undone", "resume_job")  # which only --reinstate returns
 
 
 class Regrants(Variation):

@@ -13,13 +13,12 @@ DAY = timedelta(days=1)
 
 async def repair_job(sim, job):
     if job in _scheduled(sim, site.team_of(job)):
-        await sim.user_of(job).repair(job, sim.yesterday)
+        await sim.user_of(job).repair_undone(job, from_time=sim.yesterday)
 
 
 async def repair_namespace(sim, job):
-    """As `tocsin job repair NAMESPACE/` does."""
-    if names := _scheduled(sim, site.team_of(job)):
-        await sim.user_of(job).repair(names[0], sim.yesterday, other_jobs=names[1:])
+    if _scheduled(sim, team := site.team_of(job)):
+        await sim.user_of(job).repair_undone(f"{team}/", from_time=sim.yesterday)
 
 
 async def keep_repairing(sim, _):

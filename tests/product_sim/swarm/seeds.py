@@ -126,7 +126,8 @@ def play(seed, *, verbose=False):
     if seed % 16 == 2:  # A full restart may cost the leases that stalled connections must keep.
         kind = busy_workers.in_some_seeds(Restarted, seed)
     kind = run_logs.in_some_seeds(kind, seed)
-    if not issubclass(kind, Watched):  # It gives each job one fate.
+    # `Watched` gives each job one fate. The oracle of lists does not model a repair's lists.
+    if not issubclass(kind, (Watched, Repaired)):
         kind = listed_parts.in_some_seeds(kind, seed)
     if not issubclass(kind, (Watched, Repaired, listed_parts.Listing)):
         kind = finishing.in_some_seeds(kind, seed)

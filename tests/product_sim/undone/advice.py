@@ -1,6 +1,11 @@
-"""Oracle 2: the printed commands finish the work, repeat no success, and change no key."""
+"""Oracle 2: the printed commands finish the work, repeat no success, and change no key.
 
+The repair of any period must keep those last two promises too.
+"""
+
+import random
 from collections import defaultdict
+from datetime import timedelta
 
 from tests.product_sim.undone.jobs import RENAMED
 from tests.product_sim.undone.listed import NAMES_KEPT, may_lack_names
@@ -44,9 +49,7 @@ class Effects:
         model = self._sim.model
         if call.part == LISTING or model.jobs[call.job].spec.after_any:
             return []
-        # Failures from before the upgrade keep their released advice.
-        covered = (work for work in model.covered_by(call) if work not in self._sim.earlier_work)
-        return [(str(work.time or work.run), call.part) for work in covered]
+        return [(str(work.time or work.run), call.part) for work in model.covered_by(call)]
 
     def _report(self, call, piece, what):
         cause = f", after {self._sim.following}" if self._sim.following else ""
@@ -56,19 +59,32 @@ class Effects:
 def finish_the_work(sim):
     """What a team does once its handlers are healed. Attempts that hang still hang."""
     sim.wait(5 * HOUR_MS)
+    rng = random.Random(f"periods {sim.seed}")
     for team in sim.teams:
+        if rng.random() < 0.5:
+            _repair_some_period(sim, team, rng)
         _follow_all(sim, team)
         _decide_gaps(sim, team)
         _follow_all(sim, team)
         for work, why in _left(sim, team):
             sim.report("Advice", f"{work} is still undone ({why}) after all advice was followed")
+        _follow(sim, team, f"tocsin job repair {team}/ --from 2020-01-01", "the manual")
     sim.run_for(0)
+
+
+def _repair_some_period(sim, team, rng):
+    """That also runs the times that are not listed, of which none may get a second key."""
+    parents = [f"{team}/", *(job.spec.name for job in sim.model.present(team) if job.spec.cron)]
+    period = timedelta(milliseconds=sim.schedule.period_ms)
+    first = sim.now() - rng.randint(1, 2 * sim.schedule.steps) * period
+    last = first + rng.randint(0, sim.schedule.steps) * period
+    command = f"tocsin job repair {rng.choice(parents)} --from {first:%FT%TZ} --to {last:%FT%TZ}"
+    _follow(sim, team, command, "the manual")
 
 
 def _follow_all(sim, team):
     """The first round also follows old advice, from anywhere in the history."""
     terminal = sim.terminals[team]
-    terminal.forget_periods()
     for _ in range(ROUNDS_MAX):
         if not (terminal.advice or any(_left(sim, team))):
             return

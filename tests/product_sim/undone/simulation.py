@@ -135,7 +135,6 @@ class Simulation(simulation.Simulation):
         self.terminals, self.tokens = {}, {}
         self.at_next_time = []  # functions
         self.following = ""  # the advice that is being followed
-        self.earlier_work = set()  # that was undone at the upgrade
         self.reminders = {}  # by team, if its subscription is to `problems`
         if self.schedule is NIGHTLY and self.model.is_upgraded:
             self.reminders = {team: reminded.Reminders(self.model, team) for team in self.teams}
@@ -360,10 +359,6 @@ class Simulation(simulation.Simulation):
             self.review()
 
     def _upgrade(self):
-        for job in self.model.present():
-            self.earlier_work.update(job.entered)
-            ended = (work for work in job.work.values() if work.calls and not work.is_active)
-            self.earlier_work.update(work for work in ended if not work.is_done)
         self.complete(self._admin.finalize_upgrade())
         self.model.is_upgraded = True
         self.review()

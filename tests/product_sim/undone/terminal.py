@@ -55,10 +55,6 @@ class Terminal:
         """Advice about a gap holds only "if no other job has done that work". A deploy ends it."""
         self.advice = {key: source for key, source in self.advice.items() if "--gap" not in key}
 
-    def forget_periods(self):
-        """Such advice holds only until work in the pipeline loses its names."""
-        self.advice = {key: source for key, source in self.advice.items() if "--from" not in key}
-
     def run(self, line, stdin=None, *, codes=(0,)):
         """Returns the exit code, which must be one of `codes`."""
         sim = self._sim
@@ -91,7 +87,7 @@ class Terminal:
                 sim.pass_time(60_000)
 
         self.client._portal.stdout = stdout
-        with mock.patch.object(sys.modules["tocsin.cli.job.repair"].time, "sleep", sleep):
+        with mock.patch.object(sys.modules["tocsin.cli.job._repair_undone"].time, "sleep", sleep):
             yield
 
 

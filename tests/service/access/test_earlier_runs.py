@@ -208,13 +208,15 @@ async def test_only_an_admin_moves_earlier_runs(kept):
         assert sum(job.changed_count for job in found.jobs) == count
 
 
-async def test_a_repair_runs_a_failed_time_again_in_a_new_run(teams):  # noqa: F811
+async def test_a_repair_of_a_period_leaves_a_failed_time_of_the_earlier_team(teams):  # noqa: F811
     once = {"schedules": [{"every": {"seconds": 1}}], "max_runs": 1}
     job = await teams.root.create(JOB, retry_policy={"max_attempts": 1}, **once)
     earlier = await fail(await (await teams.user("worker:red")).work("red"))
     new = await hand_over(teams)
     await new.call("ResumeJob", name=JOB)
-    await new.call("RepairJob", name=JOB, from_time=job.create_time)
+    plan = (await new.call("RepairUndone", parent=JOB, from_time=job.create_time)).plan
+    assert (plan.run_count, earlier in str(plan)) == (0, False)
+    await new.call("BackfillJob", name=JOB, from_time=job.create_time, again=True)
     lease = await (await (await teams.user("worker:red")).work("red")).lease()
     assert (await new.run(lease.run)).name.startswith(f"{earlier}~")
 

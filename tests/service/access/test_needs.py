@@ -105,22 +105,14 @@ async def test_a_repair_runs_and_names_only_what_the_caller_may(teams):
         await asyncio.sleep(0.02)
     names = [f"{job}/20240101T000000Z~x" for job in ("blue/c", "red/b", "blue/a")]
     await teams.admin.cancel_runs(names)
-    request = {"name": "red/b", "from_time": (time := {"seconds": 1_704_067_200}), "to_time": time}
-
-    async def repair(*roles, **more):
-        user = await teams.user("operator:red", *roles)
-        found = (await user.call("RepairJob", **request, **more)).repair
-        return found, [(each.job, each.left_out) for each in found.jobs]
-
-    found, jobs = await repair(validate_only=True)
-    assert (jobs, "blue" in str(found)) == ([("red/b", False)], False)
-    assert (await repair("operator:blue", validate_only=True))[0].run_count == 3
-    found, jobs = await repair("viewer:blue", request_id="1")
-    assert (found.run_count, jobs) == (1, [("blue/a", True), ("red/b", False), ("blue/c", True)])
-    while not (await teams.admin.get_backfill("red/b")).end_time:
-        await asyncio.sleep(0.02)
+    period = {"from_time": start, "to_time": start}
+    red = await teams.user("operator:red")
+    plan = (await red.call("RepairUndone", parent="red/b", **period, validate_only=True)).plan
+    assert ([step.job for step in plan.steps], "blue" in str(plan)) == (["red/b"], False)
+    viewer = await teams.user("operator:red", "viewer:blue")
+    plan = (await viewer.call("RepairUndone", parent="red", **period, request_id="1")).plan
+    assert plan.run_count == 1
     states = [(await teams.admin.get_run(name)).state.name for name in names]
     assert states == ["CANCELLED", "PENDING", "CANCELLED"]
-    red = await teams.user("operator:red")
-    refused = await red.error("RepairJob", **request, other_jobs=["blue/a"], request_id="2")
+    refused = await viewer.error("RepairUndone", parent="blue/a", **period, request_id="2")
     assert refused.reason == "PERMISSION_DENIED"

@@ -26,7 +26,7 @@ ALLOWED = {
         TEAM[1:]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
             TriggerJobLater CancelBackfill CancelRuns RetryRuns RescheduleRun
             DismissFailures GetByKey CancelByKey CountLosses ReconcileRuns
-            RepairJob RepairUndone""",
+            RepairUndone""",
         TEAM[2:]: """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
             DeleteCalendar""",
         ("owner:red",): "ApplyAccess ListAccess RevokeToken",

@@ -1,4 +1,4 @@
-"""`tocsin job repair` without --from: finishes the list of undone work, and follows it."""
+"""`tocsin job repair`: shows the plan, starts the repair, and follows it."""
 
 import functools
 import time
@@ -19,7 +19,7 @@ from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import Settings
-from tocsin.cli.job.backfill import note_blocked
+from tocsin.cli.job.backfill import note_blocked, note_midnight, note_zone
 from tocsin.errors import ApiError
 from tocsin.types import RepairPlan, RepairStep
 lazy from tocsin.client import Client
@@ -28,6 +28,7 @@ WATCH_EVERY_S = 1.0
 STALLS_EVERY = 5  # polls without progress between two looks at what blocks the jobs
 EXIT_INCOMPLETE = 10  # as for an awaited run that failed
 STEPS_SHOWN = 20
+JOBS_READ = 100  # of a namespace, to find one that is scheduled in a local zone
 RUNS_READ = 100  # in one request that only explains the outcome
 
 _TO_DO = ("restart", "retry", "relist", "backfill")
@@ -41,17 +42,26 @@ class Work(NamedTuple):
     run: str
     gap: bool
     relist: bool
+    from_time: datetime | None
+    to_time: datetime | None
 
 
 def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait: bool) -> None:
-    scope, run, gap, relist = work
+    scope, run, gap, relist, from_time, to_time = work
     with settings.client() as client:
         if scope.endswith("/"):
             check_namespace(client, scope[:-1])
-        request = functools.partial(client.repair_undone, scope, run=run, gap=gap, relist=relist)
+        request = functools.partial(
+            client.repair_undone, scope, run=run, from_time=from_time, gap=gap, relist=relist
+        )
+        found = request(to_time=to_time, validate_only=True)
+        # A period without an end must not grow beyond the plan that the user sees.
+        request = functools.partial(request, to_time=found.to_time)
         survey = functools.partial(request, validate_only=True)
-        found = survey()
-        # As with --from, a script needs no --yes, unless there is something to check first.
+        if from_time is not None:
+            note_midnight(to_time, found.to_time)
+            note_zone(client, *_jobs(client, scope))
+        # A script needs no --yes, unless there is something to check first.
         is_risky = gap or bool(found.notes)
         _plan.review(
             _plan_lines(found), yes=yes or dry_run, warnings=found.notes, required=is_risky
@@ -77,7 +87,7 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
         else:
             lines = _outcome_lines(full, started, _with_errors(client, full, found))
             lines += _untried_lines(untried)
-        if started.complete and not (run or started.run_count):
+        if started.complete and not (run or from_time or started.run_count):
             with suppress(ApiError):  # The repair's own status decides the result.
                 lines += islice(_unlisted_lines(client, full), STEPS_SHOWN)
     _output.show_object(
@@ -98,6 +108,13 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
     is_under_way = found.in_progress and all(step.action != "refuse" for step in found.steps)
     if not (dry_run or found.complete or is_under_way):
         click.get_current_context().exit(EXIT_INCOMPLETE)
+
+
+def _jobs(client: Client, scope: str) -> list[str]:
+    """The named job, or the first scheduled jobs of a namespace."""
+    if not scope.endswith("/"):
+        return [scope]
+    return [job.name for job in islice(client.list_jobs(scope[:-1]), JOBS_READ) if job.schedules]
 
 
 def _plan_lines(plan: RepairPlan) -> Iterator[str]:

@@ -170,6 +170,8 @@ def _note(cell: GridCell) -> str:
     if cell.state in _TO_REPAIR:
         done = f"{cell.succeeded_count} of {cell.count}{'+' * cell.truncated} done"
         parts += [cell.state, done if cell.count > 1 else "", cell.run]
+    if cell.state == "out_of_date":
+        parts.append("redo it with job backfill --again --downstream")
     if cell.covering_run_count:
         parts.append(covering(cell.covering_run_count, cell.covered_count))
     return "; ".join(filter(None, parts))

@@ -117,11 +117,6 @@ def _dismissal(team: Team, request: Any) -> None:
     request.run = team.full_run(request.run)
 
 
-def _repair(team: Team, request: Any) -> None:
-    _name(team, request)
-    _each(request.other_jobs, team.full)
-
-
 def _preview(team: Team, request: Any) -> None:
     _name(team, request)
     _each(request.exclusions, team.full)
@@ -206,7 +201,6 @@ _RULES: Mapping[str, _Rule] = {
     "JobService/ApplyJobs": _batch,
     "JobService/TriggerJobs": _triggers,
     "JobService/StreamTriggers": _triggers,
-    "JobService/RepairJob": _repair,
     "JobService/RepairUndone": _undone,
     "JobService/DismissFailures": _dismissal,
     "CalendarService/PreviewCalendar": _calendar_preview,

@@ -1,20 +1,24 @@
-"""Decides what `job repair` without `--from` does about each row of a job's undone work.
+"""Decides what `job repair` does about each row of a job's undone work.
+
+A period narrows the rows to its times, and adds those of planning/unlisted.py. The same rules then
+decide about every row, so neither form repeats a success or changes an idempotency key.
 
 The plan and the progress of a repair are the same survey, made before and after it begins.
 Generators yield between small steps, and the state may change during each pause.
 """
 
 import enum
-from collections.abc import Generator, Iterator
+from collections.abc import Container, Generator, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from heapq import merge
 from typing import NamedTuple
 
 from msgspec import structs
 
 from tocsin import _advice
-from tocsin_node.core import schemas
 from tocsin_node.core.command import CountedTimes
-from tocsin_node.core.model import Job, Overlap, Period, Run, RunState
+from tocsin_node.core.model import Cause, Job, Overlap, Period, Run, RunState
+from tocsin_node.core.model.periods import span
 from tocsin_node.core.rerun import RestOfRepair
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.by_request import finishing, recreating, relisting
@@ -22,17 +26,19 @@ from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.hooks import stops
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pauses import holds
-from tocsin_node.core.rules.pipelines import reruns
+from tocsin_node.core.rules.pipelines import repairs, reruns
 from tocsin_node.core.rules.policies import exclusion
 from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store import places
 from tocsin_node.core.store.lines import Place, place_of
+from tocsin_node.core.store.results import last_result
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind
 from tocsin_node.leader.blocked.stuck import Stuck, StuckRuns, Why
 from tocsin_node.planning import advice, long_repairs, undone
 from tocsin_node.planning.causes import Causes
 from tocsin_node.planning.downstream import RUNS_MAX
+from tocsin_node.planning.graph import Span
 from tocsin_node.planning.overtaken import Overtaken
 from tocsin_node.planning.undone import Row
 from tocsin_node.planning.undone_times import Found, UndoneTimes
@@ -40,6 +46,11 @@ from tocsin_node.service.access import hidden_work
 from tocsin_node.service.access.caller import Caller
 
 _TOO_MANY = f"one repair starts at most {RUNS_MAX:,} runs; repeat it when those have ended"
+_OWN_TIME_DONE = (
+    "another run has done its own time, so a retry would repeat that; backfill the other times "
+    "that it covered with --again"
+)
+_AFTER_BACKFILL = "earlier times must be backfilled first; repeat the repair when those have ended"
 
 
 class Action(enum.StrEnum):
@@ -71,6 +82,7 @@ class JobWork:
     stuck: list[tuple[str, int]] = field(default_factory=list)
     runs: list[str] = field(default_factory=list)
     in_order: list[Place] = field(default_factory=list)  # like `runs`, and not counted in `size`
+    unlisted: set[str] = field(default_factory=set)  # those of both that have no entry
     relisted: list[str] = field(default_factory=list)
     times: list[int] = field(default_factory=list)  # its own, which have no run to retry
     upstream: str = ""
@@ -88,6 +100,7 @@ class Options(NamedTuple):
     gap: bool = False  # run the times at which the job was deleted
     relist: bool = False  # make each run list its parts again
     part: str = ""  # of the named run, the only one to restart before it is stuck
+    period: Span | None = None  # take only the work for these nominal times
 
 
 class JobPlanner:
@@ -95,6 +108,7 @@ class JobPlanner:
 
     Args:
         room: how many more runs the repair may start.
+        repaired: the upstream jobs for which the same repair starts work.
     """
 
     def __init__(
@@ -106,10 +120,13 @@ class JobPlanner:
         *,
         room: int,
         options: Options,
+        repaired: Container[str],
     ) -> None:
         self._state, self._job, self._caller = state, job, caller
         self._room = room
-        self._gap, self._relist, self._part = options
+        self._why_full = _TOO_MANY
+        self._repaired = repaired
+        self._gap, self._relist, self._part, self._period = options
         self._busy = finishing.Busy(state, job)
         self._continuing = long_repairs.of_job(state, job)
         self._times = UndoneTimes(state, job)
@@ -121,15 +138,24 @@ class JobPlanner:
         for each in stuck.of(job):
             if written_off.has_run(state, state.runs.get(each.whole, each.run)):
                 continue
+            if not is_in(self._period, state.runs.get(each.whole, each.run).origin.period):
+                continue
             if not (caller.is_hidden(state, each.run) or self._removed.has(job, each.whole)):
                 self._stuck.setdefault(each.whole, []).append(each)
         self.work = JobWork(job)
         self.hidden_count = 0  # of the work that needs attention, and that the caller may not see
 
-    def steps(self, only: set[str] | None = None) -> Iterator[Step | None]:
-        """Yields a step for each row, or for those of the runs in `only`."""
-        unlisted, without_row = dict(self._stuck), set(only or ())
-        for row in self._rows():
+    def steps(self, only: set[str] | None, unlisted: Sequence[Row]) -> Iterator[Step | None]:
+        """Yields a step for each row, or for those of the runs in `only`.
+
+        Args:
+            unlisted: the further rows of the period, oldest first.
+        """
+        other_stuck, without_row = dict(self._stuck), set(only or ())
+        for row in self._rows(unlisted):
+            if not self._is_wanted(row):
+                yield None
+                continue
             run = self._state.runs.get(row.run)
             is_hidden = hidden_work.is_hidden(self._state, row, self._caller)
             self.hidden_count += row.weight if is_hidden and not row.quiet else 0
@@ -140,7 +166,7 @@ class JobPlanner:
             if is_named_earlier and self._relist and relisting.has_list(self._job, run, None):
                 continue  # It lists again like a run without a row.
             without_row.discard(row.run)
-            stuck = unlisted.pop(row.run, [])
+            stuck = other_stuck.pop(row.run, [])
             if only is not None and self._part and not stuck:
                 stuck = self._hanging(row.run)
             if any(each.can_restart for each in stuck):
@@ -149,7 +175,7 @@ class JobPlanner:
                 yield Step(row, Action.LEAVE, str(advice.for_row(self._state, row)))
             else:
                 yield (yield from self._of_row(row))
-        for whole, stuck in unlisted.items():
+        for whole, stuck in other_stuck.items():
             if only is None:
                 yield self._of_stuck(stuck)
             elif whole in only:
@@ -163,11 +189,31 @@ class JobPlanner:
             else:
                 yield self._of_counted_retry(name)
 
-    def _rows(self) -> Iterator[Row]:
-        for row in undone.rows(self._state, self._job):
+    def _rows(self, unlisted: Sequence[Row]) -> Iterator[Row]:
+        listed = undone.rows(self._state, self._job)
+        # The runs of an `in_order` job must be planned in the order of their times.
+        for row in merge(listed, unlisted, key=_first_ms):
             if not self._removed.has(self._job, row.run):
                 yield row
         yield from self._removed.rows(self._job)
+
+    def _is_wanted(self, row: Row) -> bool:
+        if self._period is None:
+            return True
+        if not row.is_unlisted:  # A failure from before the list existed has an unlisted row too.
+            return is_in(self._period, row.period) and not row.is_earlier
+        run = self._state.runs.get(row.run)
+        if run is None or checks.ended(run) or run.hand_retry_count or run.is_rerun:
+            return True
+        return self._is_blocked_from_outside(run, self._period)
+
+    def _is_blocked_from_outside(self, run: Run, period: Span) -> bool:
+        """Whether a run waits for work that a person must fix, and that this repair leaves."""
+        if (blockage := self._causes.of_run(run, self._caller.sees)) is None:
+            return False
+        root = blockage.gap
+        is_in_period = period.first_ms <= root.time_ms <= period.last_ms
+        return not (is_in_period and root.job in self._repaired)
 
     def _of_unfinished(self, name: str) -> Step | None:
         """The step for a named run that is neither listed nor stuck."""
@@ -247,18 +293,21 @@ class JobPlanner:
         warnings = advice.repair_warnings(self._state, self._job, whole, None, keeps_list=True)
         return Step(row, Action.RESTART, run_count=1, stop_count=stop_count, warnings=(*warnings,))
 
-    def _of_row(self, row: Row) -> Generator[None, None, Step]:
+    def _of_row(self, row: Row) -> Generator[None, None, Step | None]:
         if row.is_earlier:
             why = f"it is from before the upgrade to 0.9.0; {advice.for_row(self._state, row)}"
             return Step(row, Action.LEAVE, why)
-        if row.kind in (Kind.REMOVED, Kind.HELD):
+        if row.kind in (Kind.REMOVED, Kind.HELD) or (row.is_unlisted and row.fix):
             return Step(row, Action.LEAVE if row.quiet else Action.REFUSE, str(row.fix))
         if row.kind is Kind.RETRIED:
             return self._waiting(row, self._first_counted_retry())
         if row.kind in (Kind.OLDER, Kind.DROPPED):
             return Step(row, Action.REFUSE, advice.OLDER if row.entry else advice.DROPPED)
         if advice.is_withdrawn(self._state, self._job.name):
-            return Step(row, Action.REFUSE, str(advice.for_removed_run(row.job)))
+            action = Action.LEAVE if row.is_unlisted else Action.REFUSE
+            return Step(row, action, str(advice.for_removed_run(row.job)))
+        if row.times:
+            return self._of_unlisted_times(row)
         if row.entry is not None and not row.run:
             return (yield from self._of_times(row, row.entry))
         if row.kind is Kind.GAP and not (self._gap or row.is_running):
@@ -281,9 +330,16 @@ class JobPlanner:
             other = self._busy.run_at(entry.period.nominal_time_ms, entry.upstream_job)
             return self._waiting(row, other)
         if entry is not None and entry.period and not entry.has(entry.period.nominal_time_ms):
-            why = "another run has done its own time, so a retry would repeat that; backfill the "
-            return Step(row, Action.REFUSE, why + "other times that it covered with --again")
+            return Step(row, Action.REFUSE, _OWN_TIME_DONE)
+        if row.is_unlisted and run is not None and self._has_own_time_succeeded(run):
+            return Step(row, Action.REFUSE, _OWN_TIME_DONE)
         return self._of_ended(row, run, entry)
+
+    def _has_own_time_succeeded(self, run: Run) -> bool:
+        time_ms = run.nominal_time_ms
+        if time_ms is None or self._state.job(run.job) is None:
+            return False
+        return last_result(self._state, self._job, time_ms) is RunState.SUCCEEDED
 
     def _of_ended(self, row: Row, run: Run | None, entry: Entry | None) -> Step:
         state, job = self._state, self._job
@@ -300,9 +356,18 @@ class JobPlanner:
         if reason is not None:
             return Step(row, Action.REFUSE, advice.why_refused(reason))
         is_ordered = job.template.overlap is Overlap.IN_ORDER
-        if self.work.size >= self._room and not is_ordered:
-            return Step(row, Action.REFUSE, _TOO_MANY)
+        if is_ordered and row.is_unlisted and self.work.times:
+            # It must wait for those times, but could be evicted meanwhile and lose its keys.
+            self._room, self._why_full = 0, _AFTER_BACKFILL
+        # With a period, earlier times may have been refused, so `in_order` runs need room too.
+        if self.work.size >= self._room and not (is_ordered and self._period is None):
+            return Step(row, Action.REFUSE, self._why_full)
+        if row.is_unlisted:
+            self.work.unlisted.add(row.run)
         warnings = tuple(advice.repair_warnings(state, job, run, entry, keeps_list=not relists))
+        if not relists and (time_ms := self._time_awaited_by_backfill(entry)):
+            self._add_time(time_ms)
+            return Step(row, Action.RETRY, run_count=1, warnings=warnings)
         if is_ordered and not relists:
             self._add_in_order(run, entry)
             return Step(row, Action.RETRY, run_count=1, warnings=warnings)
@@ -312,6 +377,27 @@ class JobPlanner:
         self.work.relisted.append(row.run)
         unlisted = row._replace(parts=(), part_count=0)
         return Step(unlisted, Action.RELIST, run_count=1, warnings=warnings)
+
+    def _time_awaited_by_backfill(self, entry: Entry | None) -> int | None:
+        """The time of an evicted run, if the record of a `backfill --downstream` has its failure.
+
+        That backfill's downstream runs wait for the result in the record. A rebuilt run updates it
+        only if it belongs to a repair's own record, so it must be started as one of `work.times`.
+        """
+        state, job = self._state, self._job
+        if entry is None or entry.period is None or entry.cause is not Cause.BACKFILL:
+            return None
+        time_ms = entry.period.nominal_time_ms
+        if not recreating.can_finish(state, job, entry):
+            return None
+        if repairs.is_skipped(state, job.name, time_ms):
+            return None  # As one of `work.times`, it would get the plain name, and other keys.
+        for backfill in state.reruns.values():
+            part = None if backfill.is_repair else backfill.of_job(job.name)
+            result = part.between(time_ms - 1, time_ms).get(time_ms) if part else None
+            if result in (RunState.FAILED, RunState.CANCELLED):
+                return time_ms
+        return None
 
     def _add_in_order(self, run: Run | None, entry: Entry | None) -> None:
         if entry is not None and recreating.is_needed(run):
@@ -331,8 +417,20 @@ class JobPlanner:
             to_ms = max(rest.to_ms, time_ms)
             self.work.rest = structs.replace(rest, to_ms=to_ms, times=(*rest.times, time_ms))
 
-    def _of_times(self, row: Row, entry: Entry) -> Generator[None, None, Step]:
-        """The step for skipped times, or for a gap."""
+    def _of_unlisted_times(self, row: Row) -> Step:
+        """The step for skipped times that have no entry."""
+        if row.is_running:
+            return self._waiting(row, None)
+        if (refused := reruns.params_refusal(self._state, row.job)) is not None:
+            return Step(row, Action.REFUSE, refused.message)
+        times = row.times[: max(0, self._room - self.work.size)]
+        if not times:
+            return Step(row, Action.REFUSE, self._why_full)
+        self.work.times += times
+        return Step(_narrowed(row, times), Action.BACKFILL, run_count=len(times))
+
+    def _of_times(self, row: Row, entry: Entry) -> Generator[None, None, Step | None]:
+        """The step for skipped times, or for a gap. None if the period has none of them."""
         if any(long_repairs.includes(rest, entry) for rest in self._continuing):
             return self._waiting(row, None)
         rest = self.work.rest
@@ -340,6 +438,11 @@ class JobPlanner:
             self.work.rest = structs.replace(rest, to_ms=max(rest.to_ms, entry.period.to_ms))
             return Step(row, Action.BACKFILL, run_count=row.count)
         found = yield from self._times.of(entry)
+        if self._period is not None:
+            found, owed = found.within(entry, self._period)
+            if owed == []:
+                return None
+            row = _narrowed(row, owed) if owed else row
         busy, wanted = list[int](), list[int]()
         for time_ms in found.times:
             (busy if self._busy.has(time_ms, found.upstream) else wanted).append(time_ms)
@@ -358,11 +461,12 @@ class JobPlanner:
         if (refused := reruns.params_refusal(self._state, row.job)) is not None:
             return Step(row, Action.REFUSE, refused.message)
         work = self.work
-        can_continue = not found.upstream and self._state.schema >= schemas.LONG_REPAIRS
+        # The leader continues a repair from the list alone, which lacks some times of a period.
+        can_continue = not found.upstream and self._period is None
         # A repair that continues needs one time to begin with.
         times = wanted[: max(1 if can_continue else 0, self._room - work.size)]
         if not times:
-            return Step(row, Action.REFUSE, _TOO_MANY)
+            return Step(row, Action.REFUSE, self._why_full)
         if found.upstream:
             work.upstream = found.upstream
             work.after_times += times
@@ -378,6 +482,8 @@ class JobPlanner:
     def _of_lapsed(self, row: Row, time_ms: int) -> Step:
         if (refused := reruns.params_refusal(self._state, row.job)) is not None:
             return Step(row, Action.REFUSE, refused.message)
+        if row.is_unlisted and not repairs.is_skipped(self._state, row.job, time_ms):
+            return Step(row, Action.REFUSE, str(advice.for_evicted_times(self._job)))
         self._add_time(time_ms)
         return Step(row, Action.BACKFILL, run_count=1)
 
@@ -414,6 +520,21 @@ class JobPlanner:
         if run.awaits_needs and self._causes.of_run(run, self._caller.sees) is not None:
             return self._causes.explain(run, self._caller.sees)
         return ""
+
+
+def is_in(period: Span | None, times: Period | None) -> bool:
+    """Whether a repair of a period takes the work for these times. No period takes all work."""
+    if period is None:
+        return True
+    return times is not None and times.from_ms <= period.last_ms and period.first_ms <= times.to_ms
+
+
+def _first_ms(row: Row) -> int:
+    return row.period.from_ms if row.period else 0
+
+
+def _narrowed(row: Row, times: Sequence[int]) -> Row:
+    return row._replace(period=span(times[0], times[-1], len(times)), count=len(times))
 
 
 def _needs_decision(row: Row) -> bool:

@@ -22,7 +22,6 @@ from tocsin_node.service.jobs._handled import HandledWork
 from tocsin_node.service.jobs._keys import GetRun, Keys
 from tocsin_node.service.jobs._losses import LossCounts
 from tocsin_node.service.jobs._repair_undone import UndoneRepairs
-from tocsin_node.service.jobs._repairs import Repairs
 from tocsin_node.service.jobs._triggers import Triggers
 from tocsin_node.service.jobs.preview import JobPreview
 from tocsin_node.service.jobs.reads import JobReads
@@ -90,7 +89,6 @@ class JobService:
         self.GetBackfill = backfills.GetBackfill
         self.CancelBackfill = backfills.CancelBackfill
         self.SkipHandled = HandledWork(replica, reads.names).SkipHandled
-        self.RepairJob = Repairs(replica, slices).RepairJob
 
         self.triggers = triggers = Triggers(replica, queue, problems.serving, proposer)
         self.TriggerJob = triggers.TriggerJob

@@ -16,8 +16,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.planning import gaps, periods
 from tocsin_node.planning.causes import Causes, Sees
 from tocsin_node.planning.graph import Member
-from tocsin_node.planning.repair import is_dismissed
-from tocsin_node.planning.states import JobStates
+from tocsin_node.planning.states import JobStates, is_dismissed
 from tocsin_node.planning.timeline import ORDER, Stretch, TimeState
 from tocsin_node.schedule import BadSchedule, load_zone
 from tocsin_node.service._convert import put_time

@@ -3,15 +3,13 @@
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta
 from itertools import groupby
-from typing import Any
 from urllib.parse import urlencode
 
-from google.protobuf.json_format import MessageToDict
 from starlette.responses import Response
 
 from tocsin._display import covering
-from tocsin.errors import FailedPrecondition, InvalidArgument, Overloaded
-from tocsin.v1 import job_pb2, overview_pb2
+from tocsin.errors import InvalidArgument
+from tocsin.v1 import overview_pb2
 from tocsin_node.web.pages.view import View
 
 _UNDONE = ("failed", "upstream_unmet", "cancelled", "missed", "skipped")
@@ -45,10 +43,9 @@ async def grid(view: View) -> Response:
             return await view.render("grid_choice", summary=summary)
         name = min(summary.namespace_jobs) + "/"
     try:
-        # A follower's grid could contradict the leader's report on a repair.
-        found = await (view.get if view.query("repair") else view.scan)(_request(view, name))
+        found = await view.scan(_request(view, name))
     except InvalidArgument as error:
-        return await view.render("grid", name=name, problem=error, columns=[], repair=None)
+        return await view.render("grid", name=name, problem=error, columns=[])
     columns = _columns(view, found.grid)
     rows = [
         (row, [_cell(row, *each) for each in zip(columns, row.cells, strict=True)])
@@ -57,9 +54,7 @@ async def grid(view: View) -> Response:
     cells = [cell for _, row in rows for cell in row if cell]
     operated = [row.job for row, _ in rows if view.offers("operator", row.job)]
     until = min(columns[-1].end - _MOMENT, found.grid.read_time.ToDatetime(UTC))
-    repair = None
-    if view.query("repair") and operated:
-        repair = await _repair(view, operated, columns[0].start, view.instant("until") or until)
+    own_cells = [cell for cell in cells if cell.job in operated]
     form = "%b %-d" if view.query("by") == "hour" else "%b %Y"
     return await view.render(
         "grid",
@@ -73,16 +68,16 @@ async def grid(view: View) -> Response:
         rows=rows,
         states={cell.state for cell in cells},
         notable=[cell for cell in cells if cell.is_notable],
-        may_repair=any(cell.state in (*TO_REPAIR, "blocked") for cell in cells) and bool(operated),
-        to_repair=_to_repair(name, [cell for cell in cells if cell.job in operated]),
+        to_repair=_to_repair(name, own_cells, _UNDONE),
+        to_repair_period=_to_repair(name, own_cells, TO_REPAIR),
+        period={"fromTime": _text(columns[0].start), "toTime": _text(until)},
         links=_links(view, columns, until),
-        repair=repair,
     )
 
 
-def _to_repair(name: str, cells: list[Cell]) -> list[str]:
-    """What each Repair button covers: the namespace, or a job of the pipeline with undone times."""
-    jobs = dict.fromkeys(cell.job for cell in cells if cell.state in _UNDONE)
+def _to_repair(name: str, cells: list[Cell], states: tuple[str, ...]) -> list[str]:
+    """What each button covers: the namespace, or a job of the pipeline with such a cell."""
+    jobs = dict.fromkeys(cell.job for cell in cells if cell.state in states)
     return [name.removesuffix("/")] if jobs and name.endswith("/") else list(jobs)
 
 
@@ -140,33 +135,17 @@ def _link(row: overview_pb2.GridRow, column: Column, cell: overview_pb2.GridCell
 
 
 def _links(view: View, columns: list[Column], until: datetime) -> dict[str, str]:
-    def link(first: datetime | None, last: datetime | None, **more: str) -> str:
+    def link(first: datetime | None, last: datetime | None) -> str:
         ends = {"from": first and _text(first), "to": last and _text(last)}
-        return view.link("", **{"repair": "", "until": "", **ends, **more})
+        return view.link("", **ends)
 
     start, end = columns[0].start.astimezone(UTC), columns[-1].end
     unit = timedelta(hours=1 if view.query("by") == "hour" else 24)
     length = unit * len(columns) - unit / 2  # aims at the middle of a column
-    links = {
-        "earlier": link(start - length, start - unit / 2),
-        "plan": link(start, columns[-1].start, repair="plan", until=until.isoformat()),
-    }
+    links = {"earlier": link(start - length, start - unit / 2)}
     if until == end - _MOMENT:
         links |= {"later": link(end, end + length), "latest": link(None, None)}
     return links
-
-
-async def _repair(view: View, jobs: list[str], start: datetime, end: datetime) -> dict[str, Any]:
-    """The plan of a repair, which also serves as its progress."""
-    request = job_pb2.RepairJobRequest(name=jobs[0], other_jobs=jobs[1:], validate_only=True)
-    request.from_time.FromDatetime(start)
-    request.to_time.FromDatetime(end)
-    try:
-        plan = (await view.call(request)).repair
-    except (InvalidArgument, FailedPrecondition, Overloaded) as error:
-        return {"problem": str(error), "plan": job_pb2.Repair()}
-    request.validate_only = False
-    return {"problem": "", "plan": plan, "body": MessageToDict(request)}
 
 
 def _text(instant: datetime) -> str:

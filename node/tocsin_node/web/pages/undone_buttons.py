@@ -94,14 +94,8 @@ def dismiss_run(name: str, key: str, *, is_unfinished: bool) -> Button:
 
 
 def repair_period(label: str, job: str, first: str, last: str) -> Button:
-    """For times that `REPAIR` leaves alone: those from before the upgrade, or not on the list."""
-    period = f"for {first}" if first == last else f"for what it lacks from {first} to {last}"
-    question = (
-        f"Run {job} {period}, with its current definition? This also repairs the jobs above and "
-        "below it for that period."
-    )
-    body = {"name": job, "fromTime": first, "toTime": last}
-    return Button(label, "JobService/RepairJob", body, question)
+    """For times from before the upgrade, and others that are not on the list."""
+    return Button(label, REPAIR, {"parent": job, "fromTime": first, "toTime": last})
 
 
 def is_repair(advice: Advice, job: str) -> bool:

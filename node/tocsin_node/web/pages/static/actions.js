@@ -86,12 +86,7 @@ async function cancelling(names) {
 async function planned(rpc, body) {
   if (rpc === "JobService/DeleteJob") return ` ${(await (await post(`/jobs/${body.name}/deletion`, {})).json()).effects}`.trimEnd();
   if (rpc === "RunService/CancelRuns") return cancelling(body.names);
-  // A repair also runs skipped times and other jobs, so only its plan has the total.
-  if (rpc !== "JobService/RepairJob") return "";
-  const { repair } = await (await post(`/v1/${rpc}`, { ...body, validateOnly: true })).json();
-  const others = (repair.jobs ?? []).reduce((sum, job) => sum + (job.skippedCount ?? 0) + (job.cancelledCount ?? 0), 0);
-  const warning = others ? ` That includes ${counted(others, "skipped, missed or cancelled time")}. To leave those out, retry the failed runs from the list of runs instead.` : "";
-  return ` In all, ${counted(repair.runCount ?? 0, "scheduled time")} will run.${warning}${(repair.notes ?? []).map((note) => ` Note: ${note}.`).join("")}`;
+  return "";
 }
 
 on("click", "[data-rpc]:not([aria-busy])", async (button) => {

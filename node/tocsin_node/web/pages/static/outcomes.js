@@ -11,9 +11,9 @@ export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
 export function outcome(rpc, answer, done) {
   if (rpc === "JobService/DismissFailures") return dismissed(answer);
-  const { plan, repair, backfill, results = [] } = answer;
-  if ((repair ?? backfill ?? plan)?.repeated) return ["An earlier try had already started this"];
-  if ((plan || repair) && !(plan ?? repair).runCount) return [`Nothing started. ${whyNothing(plan ?? repair)}`, "warning"];
+  const { plan, backfill, results = [] } = answer;
+  if ((backfill ?? plan)?.repeated) return ["An earlier try had already started this"];
+  if (plan && !plan.runCount) return [`Nothing started. ${whyNothing(plan)}`, "warning"];
   return [results[0]?.effect ? `${done}. ${sentence(results[0].effect)}` : done];
 }
 
