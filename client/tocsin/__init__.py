@@ -10,7 +10,6 @@ import sys
 import typing
 
 # These are lazy, so that a program loads only what it uses, and `tocsin --help` does not load gRPC.
-lazy from tocsin._lazy_imports import exempt_dependencies as _exempt_dependencies
 lazy from tocsin._log_chunk import LogChunk
 lazy from tocsin.calendar import (
     Calendar,
@@ -289,7 +288,7 @@ os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 if sys.get_lazy_imports() == "all":
-    _exempt_dependencies()
+    importlib.import_module("tocsin._lazy_imports").exempt_dependencies()
 
 if not typing.TYPE_CHECKING:  # type checkers would otherwise accept any name
 
