@@ -130,7 +130,7 @@ async def test_a_repair_reports_its_progress_and_what_still_fails(served, page, 
     await cluster.advance("1m")
     await page.reload()
     await click("Repair this period")
-    await expect(panel).to_contain_text("refused the connection")
+    await expect(panel).to_contain_text("Permanent (no automatic retry)")
     await expect(panel.get_by_role("button", name="Confirm")).to_be_visible()
 
 

@@ -47,7 +47,7 @@ class RepairCalls(ServiceCalls):
         Raises:
             NotFound: The job does not exist.
             InvalidArgument: The period begins in the future, or has more than 10,000 jobs or
-                200,000 times without a success.
+                100,000 times without a success.
 
         Example:
             >>> client.repair_undone("report").complete

@@ -5253,7 +5253,7 @@ class RepairUndoneRequest(_message.Message):
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """Repair only the period from this nominal time, inclusive, and also its failed, cancelled,
         skipped and missed times that are not listed as undone. Not in the future, and not with `run`.
-        A period may have 10,000 jobs and 200,000 times without a success. Default: the whole list.
+        A period may have 10,000 jobs and 100,000 times without a success. Default: the whole list.
         """
 
     @_builtins.property

@@ -33,7 +33,7 @@ from tocsin_node.planning.states import END_MS, JobStates, is_dismissed, stale_t
 from tocsin_node.planning.timeline import TimeState
 from tocsin_node.planning.undone import Row
 
-TIMES_MAX = 200_000  # without a success, that one request examines in all of its jobs
+TIMES_MAX = 100_000  # without a success, that one request examines in all of its jobs
 
 _NEED_NOTHING = ("succeeded", "handled", "excluded", "not_due")
 _ENDED = ("failed", "cancelled", "skipped", "missed")
