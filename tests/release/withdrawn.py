@@ -12,13 +12,13 @@ WITHDRAWN: set[str] = {
 WITHDRAWN_FIELDS: set[str] = set()
 # The new defaults of Python parameters, as in {("pause_job", "hold"): "True"}.
 NEW_DEFAULTS: dict[tuple[str, str], str] = {}
-# The new defaults of options. An import's namespace now comes from the credential.
-NEW_OPTION_DEFAULTS: dict[str, str | None] = {
-    "tocsin crontab import --namespace": None,
-    "tocsin import celery --namespace": None,
-    "tocsin import crontab --namespace": None,
-    "tocsin import kubernetes --namespace": None,
-    "tocsin import systemd --namespace": None,
+# Options that no longer have a fixed default. An import's namespace now comes from the credential.
+WITHDRAWN_DEFAULTS: set[str] = {
+    "tocsin crontab import --namespace",
+    "tocsin import celery --namespace",
+    "tocsin import crontab --namespace",
+    "tocsin import kubernetes --namespace",
+    "tocsin import systemd --namespace",
 }
 # The values that an option no longer accepts, as in {"--on": {"default"}}.
 WITHDRAWN_CHOICES: dict[str, set[str]] = {}
@@ -37,8 +37,8 @@ def without_withdrawn(interface):
                 [parameter, kind, NEW_DEFAULTS.get((method, parameter), default)]
                 for parameter, kind, default in facts["parameters"]
             ]
-        if name in NEW_OPTION_DEFAULTS:
-            facts["default"] = NEW_OPTION_DEFAULTS[name]
+        if name in WITHDRAWN_DEFAULTS:
+            del facts["default"]
         if gone := WITHDRAWN_CHOICES.get(_last_word(name)):
             facts["choices"] = [each for each in facts["choices"] if each not in gone]
     return kept
