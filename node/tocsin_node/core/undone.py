@@ -112,6 +112,7 @@ class Entry(Record, frozen=True):
     is_displaced: Annotated[bool, Since(13)] = False
     # Its run was never created, so the entry has all its input; see planning/missed_followers.py.
     is_missed_follower: Annotated[bool, Since(13)] = False
+    position_high: Annotated[int, Since(14)] = 0  # of `place`, as in `Origin`
 
     @property
     def is_triggered(self) -> bool:

@@ -180,6 +180,7 @@ class Origin(Record, frozen=True):
     upstream_dates: Annotated[tuple[RunDate, ...], Since(13)] = ()  # see core/dates.py
     # An edit has changed the `after` or `notify` that created the run; `job reconcile` judges it.
     has_lost_source: Annotated[bool, Since(13)] = False
+    position_high: Annotated[int, Since(14)] = 0  # the bits that do not fit in `position`
 
     @property
     def input_bytes(self) -> int:

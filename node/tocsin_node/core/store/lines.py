@@ -3,6 +3,10 @@
 A run that has ended stays in its line while it holds its key. A run that cannot follow an edit of
 its key yet also has a place in the new key's line. The lines are derived from the runs.
 See rules/policies/order.py for their use.
+
+A run's position is its log index and its place in that entry. A restore raises the index so far
+that the position exceeds the 64 bits of a stored integer, so records keep it in two fields. The
+second is set at every schema, because a state that needs it could not be stored before.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -10,13 +14,16 @@ from collections.abc import Iterator
 from itertools import chain
 from operator import itemgetter
 
-from tocsin_node.core.model import Overlap, Run
+from msgspec.structs import replace
+
+from tocsin_node.core.model import Origin, Overlap, Run
 from tocsin_node.core.store.counters import key_of
 from tocsin_node.core.store.tally import Tally
 
 # A line is stored in lists of up to twice this size, so that a change shifts only a short list.
 CHUNK_SIZE = 512
 _POSITION_BITS = 20  # far more triggers than a log entry can hold
+_STORED_BITS = 64
 
 Place = tuple[int, int, str, str]  # a run's due time, position, name and key
 _last = itemgetter(-1)
@@ -29,13 +36,28 @@ def place_of(run: Run) -> Place:
 def rank_of(run: Run) -> tuple[int, int, str]:
     """What sorts a run within any line."""
     origin = run.origin
-    position = origin.position or origin.create_index << _POSITION_BITS
-    return origin.due_time_ms, position, run.name
+    position = joined(origin.position, origin.position_high)
+    return origin.due_time_ms, position or origin.create_index << _POSITION_BITS, run.name
 
 
 def position(index: int, count: int) -> int:
-    """The `Origin.position` of the `count`th trigger in the log entry with this index."""
+    """The position of the `count`th trigger in the log entry with this index."""
     return (index << _POSITION_BITS) + count
+
+
+def with_position(origin: Origin, position: int) -> Origin:
+    low, high = split(position)
+    return replace(origin, position=low, position_high=high)
+
+
+def split(position: int) -> tuple[int, int]:
+    """The low and high part of a position, as records store them."""
+    high, low = divmod(position, 1 << _STORED_BITS)
+    return low, high
+
+
+def joined(low: int, high: int) -> int:
+    return (high << _STORED_BITS) + low
 
 
 class Lines:

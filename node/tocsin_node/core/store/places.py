@@ -7,25 +7,34 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, JobSpec, Overlap, Run
-from tocsin_node.core.store.lines import rank_of
+from tocsin_node.core.store import lines
 from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import Entry
 
 
 def are_kept(state: State, spec: JobSpec) -> bool:
     return spec.overlap is Overlap.IN_ORDER and state.schema >= schemas.KEEPS_PLACES
 
 
-def to_record(state: State, run: Run) -> tuple[int, int] | None:
-    """The due time and position to store with a run's undone work, if its order matters."""
-    return rank_of(run)[:2] if are_kept(state, run.template) else None
+def recorded(state: State, run: Run, entry: Entry) -> Entry:
+    """A run's undone work with the run's due time and position, if its order matters."""
+    if not are_kept(state, run.template):
+        return entry
+    due_time_ms, position, _ = lines.rank_of(run)
+    low, high = lines.split(position)
+    return replace(entry, place=(due_time_ms, low), position_high=high)
 
 
-def restored(state: State, job: Job, run: Run, place: tuple[int, int] | None = None) -> Run:
-    """A new run, moved to a recorded place or else to that of its nominal time."""
+def restored(state: State, job: Job, run: Run, entry: Entry | None = None) -> Run:
+    """A new run, moved to the place in its undone work, or else to that of its nominal time."""
     if not are_kept(state, run.template):
         return run
-    due_time_ms, position = place or (_scheduled_due_ms(job, run), 0)
-    return replace(run, origin=replace(run.origin, due_time_ms=due_time_ms, position=position))
+    due_time_ms, position = _scheduled_due_ms(job, run), 0
+    if entry is not None and entry.place is not None:
+        due_time_ms, low = entry.place
+        position = lines.joined(low, entry.position_high)
+    origin = lines.with_position(run.origin, position)
+    return replace(run, origin=replace(origin, due_time_ms=due_time_ms))
 
 
 def _scheduled_due_ms(job: Job, run: Run) -> int:

@@ -89,7 +89,7 @@ def replace_gone(state: State, run: Run) -> None:
 def pending(state: State, job: Job, entry: Entry) -> Run:
     """The entry's run with the job's current definition, as after a manual retry."""
     run = new_run(job, entry.run, _origin(state, job, entry))
-    run = places.restored(state, job, run, entry.place)
+    run = places.restored(state, job, run, entry)
     has_met_needs = entry.kind is Kind.TOLERATED
     return changed(
         run,

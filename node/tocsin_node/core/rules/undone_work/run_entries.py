@@ -43,11 +43,11 @@ def build(state: State, run: Run, kind: Kind) -> Entry:
         key=run.origin.key,
         success_count=children.success_count(family),
         split=split_of(run.template),
-        place=places.to_record(state, run),
         listed_by=family.listed_by,
         is_exact=period is None or period.count < TIMES_MAX,
         blamed=_blamed(state, run, family),
     )
+    entry = places.recorded(state, run, entry)
     return with_parts(entry, children.unfinished_names(run), children.done_count(family))
 
 
