@@ -556,7 +556,7 @@ class Job(_message.Message):
     """
     hold_key: _builtins.bool
     """With OVERLAP_POLICY_IN_ORDER, a run that has failed holds its concurrency key until it is repaired
-    or dismissed. Needs command schema 13. Default: true if the job sets that policy itself.
+    or dismissed. Default: true if the job sets that policy itself.
     """
     max_concurrent_per_key: _builtins.int
     """The most runs with this concurrency key that can be leased at once, 1 to 1,000,000. If jobs
@@ -610,7 +610,7 @@ class Job(_message.Message):
     min_parts: _builtins.int
     """With listed parts, the fewest distinct names that a list must have, up to 10,000. A shorter list
     fails the listing's attempt as `parts-too-few`, which is retried, and starts no part. Default:
-    1, from schema 13. With 0, an empty list succeeds.
+    1. With 0, an empty list succeeds.
     """
     pause_after_failures: _builtins.int
     """Pauses the job with a hold, and raises an AUTO_PAUSED event, when this many runs in a row have
@@ -1042,7 +1042,7 @@ class Param(_message.Message):
     name: _builtins.str
     """Required. 1 to 63 characters from `[a-z0-9_]`, starting with a letter, and not `ctx`."""
     type: Global___ParamType.ValueType
-    """Default: string. From command schema 13, a `default` of `today` or `yesterday` without `choices`
+    """Default: string. A `default` of `today` or `yesterday` without `choices`
     makes it a date, and is stored as `today_zone`.
     """
     default: _builtins.str
@@ -1059,7 +1059,7 @@ class Param(_message.Message):
     started then takes its upstream run's day. Not with `default` or `choices`.
     """
     yesterday: _builtins.bool
-    """With `today_zone`, the default is the day before. Default: false. Needs command schema 13."""
+    """With `today_zone`, the default is the day before. Default: false."""
     @_builtins.property
     def choices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The only values allowed, at most 100. Default: any."""
@@ -1229,9 +1229,7 @@ class Notify(_message.Message):
     """Put the job's labels and description in each event. Default: false."""
     @_builtins.property
     def events(self) -> _containers.RepeatedScalarFieldContainer[_run_pb2.EventKind.ValueType]:
-        """The kinds of event. Default: all except SUCCEEDED, ATTEMPT_FAILED and alarms. Below schema 13,
-        the default also leaves out BLOCKED and UNBLOCKED.
-        """
+        """The kinds of event. Default: all except SUCCEEDED, ATTEMPT_FAILED and alarms."""
 
     @_builtins.property
     def jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -5475,7 +5473,7 @@ class DismissFailuresRequest(_message.Message):
     characters.
     """
     validate_only: _builtins.bool
-    """Return what would be dismissed, without changing anything. It needs command schema 13."""
+    """Return what would be dismissed, without changing anything."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The earliest nominal time, inclusive. Default: no limit."""
