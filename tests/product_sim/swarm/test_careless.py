@@ -1,4 +1,4 @@
-"""The obvious code loses and repeats nothing, and the previous release did."""
+"""The obvious code loses and repeats nothing, and release 0.9.0 did."""
 
 import pytest
 

@@ -42,7 +42,6 @@ class Plan:
         self.removes = self.edit.undo in (edits.Undo.GAP, edits.Undo.FINISH)
         self.start = rng.choice(self.edit.starts)
         self.upgrades = rng.random() < 0.12 and not self.removes
-        self.upgrades &= self.edit.field != "hold_key"  # An earlier schema cannot store that field.
         self.good = _without_none(self._options() | self.edit.good)
         self.bad = _without_none(self.good | self.edit.bad)
         self.follower = self._follower()

@@ -111,8 +111,7 @@ def other_team(plain, bad):
         for each in (plain, bad)
     )
     yield from one ^ other
-    # An edit updates no run while an upgrade is held.
-    tiers = {"timer": "all" if bad.plan.upgrades else "paid", "retried": "all"}
+    tiers = {"timer": "paid", "retried": "all"}
     for label, tier in tiers.items():
         if not any(label in work and repr(tier) in given for work, *_, given in other):
             yield f"its run {label} did not get the tier {tier}"
