@@ -14,7 +14,19 @@ from tests.properties import test_groups
 from tests.release import replay
 from tests.support import histories
 from tests.support.log import single_commands
-from tests.support.released import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, each_release, python
+from tests.support.released import (
+    V0_3,
+    V0_4,
+    V0_5,
+    V0_6,
+    V0_7,
+    V0_8,
+    V0_9,
+    V0_10,
+    each_release,
+    extract,
+    python,
+)
 from tocsin_node.core import command
 
 HISTORIES = int(os.environ.get("TOCSIN_HISTORIES", "1"))
@@ -26,6 +38,7 @@ WRITERS = {
     V0_7: "team_history.py",
     V0_8: "listing_history.py",
     V0_9: "undone_history.py",
+    V0_10: "fuzzed_history.py",
 }
 *OLDER, NEWEST = WRITERS
 FIRST_SEEDS = range(0, 16 * HISTORIES, 4)
@@ -44,7 +57,11 @@ def assert_same(released, path):
 
 def assert_same_histories(first_seed, release, released, folder):
     path, writer = folder / "logs", Path(__file__).with_name(WRITERS[release])
-    python(released, writer, path, *map(str, range(first_seed, first_seed + 4)))
+    variables = released
+    if writer.name == "fuzzed_history.py":
+        extract(folder, release.commit, folders=("tests/*.py",))
+        variables = released | {"PYTHONPATH": f"{released['PYTHONPATH']}{os.pathsep}{folder}"}
+    python(variables, writer, path, *map(str, range(first_seed, first_seed + 4)))
     assert_same(released, path)
 
 
