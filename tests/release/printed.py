@@ -5,8 +5,14 @@ import re
 import yaml
 
 from tests.release.withdrawn import WITHDRAWN
+from tests.support.released import V0_9
 
 WITHDRAWN_KEYS = {re.sub("_(.)", lambda found: found[1].upper(), name) for name in WITHDRAWN}
+# Releases up to 0.9.0 also printed these. Add those of `WITHDRAWN` here before you empty it.
+WITHDRAWN_KEYS |= {"listingWarning", "listingWarningRun", "stalls"}
+WITHDRAWN_KEYS |= {"unrepairedCount", "firstUnrepairedTime", "lastUnrepairedTime"}
+WITHDRAWN_KEYS |= {"failedRunCount", "firstFailedRunTime", "failedRunsOutdated"}
+WITHDRAWN_KEYS |= {"droppedRunCount", "lastDroppedRunTime"}
 # An export names each of these wherever an apply would otherwise choose a newer default.
 EARLIER_DEFAULTS = {
     "shell": "/bin/sh",
@@ -20,8 +26,11 @@ EARLIER_DEFAULTS = {
 }
 
 
-def assert_same_jobs(exported, recorded):
-    """Two exports have the same settings, and the newer one names the shell of plain commands."""
+def assert_same_jobs(exported, recorded, release):
+    """An export has the settings of a release's own. It names the defaults that changed since."""
+    if release.schema > V0_9.schema:
+        assert jobs_of(exported) == recorded
+        return
     exported = exported.replace("default: today in UTC\n", "default: today\n")
     pairs = zip(yaml.safe_load_all(exported), recorded, strict=True)
     for new, old in pairs:

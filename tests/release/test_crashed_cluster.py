@@ -15,7 +15,7 @@ from tests.release.printed import assert_same_jobs, jobs_of
 from tests.release.test_secured_cluster import output
 from tests.support.async_waiting import until
 from tests.support.cluster import PATIENCE_S, SETTINGS, ProcessCluster
-from tests.support.released import V0_4, shifted_clock
+from tests.support.released import V0_4, release_of, shifted_clock
 from tests.support.upgrades import assert_same_state, until_schema
 from tocsin import Worker
 from tocsin_node.core.command import SCHEMA
@@ -28,6 +28,7 @@ JOBS = ["deletes/ingest", "stays/events", "stays/ingest", "stays/report"]
 class Crashed(ProcessCluster):
     def __init__(self, archive, settings, folder):
         super().__init__(Scratch(folder, NODES, settings))
+        self.scratch.release = release_of(archive)
         subprocess.run(["tar", "-xmf", archive, "--no-same-owner", "-C", folder], check=True)
         self.expected = json.loads((folder / "expected.json").read_text())
 
@@ -81,7 +82,7 @@ async def test_the_nodes_start_and_the_other_repair_and_its_incident_end(cluster
         client.timeout = PATIENCE_S
         await until_schema(cluster, client, SCHEMA, NODES)
         assert [job.name async for job in client.list_jobs()] == JOBS
-        assert_same_jobs(output(cluster, "job", "export"), jobs_of(cluster.expected["jobs"]))
+        assert_same_jobs(output(cluster, "job", "export"), jobs_of(cluster.expected["jobs"]), V0_4)
         assert {run.name async for run in client.list_runs()} == set(cluster.expected["runs"])
 
         async def events():

@@ -63,7 +63,7 @@ async def assert_release_restores_backup(cluster, client, released):
 
 async def use_features(client, number):
     """A hold takes no feature away. `number` counts the earlier calls."""
-    for use in use_schema_9, use_schema_10, use_schema_11, use_schema_12:
+    for use in use_schema_9, use_schema_10, use_schema_11, use_schema_12, use_schema_13:
         await use(client, number)
 
 
@@ -87,13 +87,12 @@ async def use_schema_10(client, number):
 
 
 async def use_schema_11(client, number):
-    """Each leader reconciles a timer that the last one stored, and finds its listed parts."""
+    """Each leader updates a timer that the last one stored, and finds its listed parts."""
     await client.apply_job(f"listed-{number}", handler="h", parts={"listed": True})
     await client.trigger(f"listed-{number}")
     for each in range(number + 1):
         assert (await client.get_job(f"listed-{each}")).is_listed
     await client.apply_job("edited", handler="h", args={"version": number}, overlap="allow")
-    await client.reconcile_runs("default/edited")  # From schema 13, the edit alone does this.
     timers = [run.name async for run in client.list_runs("default/edited")]
 
     async def are_updated():
@@ -111,6 +110,21 @@ async def use_schema_12(client, number):
         await client.trigger(f"line-{each}", params={"account": "a"})
         runs = client.list_runs(f"default/line-{each}")
         assert [run.state.name async for run in runs] == ["PENDING"] * (number - each + 1)
+
+
+async def use_schema_13(client, number):
+    """Each leader holds a timer that no longer fits its job, and finds the earlier ones."""
+    job = f"misfit-{number}"
+    stored = (await client.apply_job(job, **IN_ORDER)).job
+    assert stored.hold_key
+    await client.trigger(job, params={"account": "a"}, delay="1d")
+    await client.apply_job(job, handler="h")
+
+    async def are_held():
+        rows = [row for row in await client.list_undone() if "misfit" in row.job]
+        return [row.kind for row in rows] == ["held"] * (number + 1)
+
+    await until(are_held)
 
 
 def test_a_node_refuses_to_start_with_a_hold_below_the_floor(mixed):

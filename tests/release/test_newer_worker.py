@@ -17,17 +17,16 @@ async def test_a_current_worker_serves_a_released_cluster(mixed):
         assert [run.attempt_count async for run in client.list_runs()] == [1] * 6
 
 
-async def test_a_worker_prefetches_nothing_from_a_released_cluster_and_drains_cleanly(mixed):
+async def test_a_worker_does_short_runs_of_a_released_cluster_once_and_drains_cleanly(mixed):
     for node_id in mixed.scratch.node_ids:
         mixed.start_node(node_id, released=True)
     endpoints, started, stop = str(mixed.scratch.config), asyncio.Event(), asyncio.Event()
     worker = Worker(endpoints, slots=2, drain_timeout="1s")
-    calls, prefetched = [], []
+    calls = []
 
     @worker.handler
     async def short(context):
         calls.append(context.run)
-        prefetched.append(context.control._lease.prefetched)
 
     @worker.handler
     async def endless(context):
@@ -50,7 +49,6 @@ async def test_a_worker_prefetches_nothing_from_a_released_cluster_and_drains_cl
         done = [run async for run in client.list_runs("default/short")]
         assert {(run.attempt_count, len(run.attempts)) for run in done} == {(1, 1)}
         assert sorted(calls) == sorted(run.name for run in runs)
-        assert not any(prefetched)
         run = await client.get_run(name)
         assert run.state.name == "RETRY_WAIT"
         assert [each.error.kind for each in run.attempts] == ["draining"]

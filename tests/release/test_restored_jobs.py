@@ -84,4 +84,4 @@ def test_jobs_come_back_as_the_release_exported_them(
     start_after(cluster, saved_namespace.read(tmp_path / backup, namespace).time)
     for step in (), ("--timers",), ("--resume",):
         assert restore_jobs(cluster, tmp_path / backup, namespace, *step) == {}
-    assert_same_jobs(output(cluster, "job", "export"), wanted)
+    assert_same_jobs(output(cluster, "job", "export"), wanted, release)

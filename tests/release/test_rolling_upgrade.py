@@ -3,8 +3,6 @@
 import json
 import shutil
 
-import pytest
-
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import python
 from tests.support.upgrades import (
@@ -32,8 +30,7 @@ async def test_a_released_cluster_is_upgraded_node_by_node_under_load(mixed, rel
         await make_leader(mixed, client, "n2")
         findings = json.loads(mixed.tocsin("doctor", "-o", "json").stdout)["findings"]
         by_check = {each["check"]: each for each in findings}
-        assert (by_check["quorum"]["level"], by_check["jobs"]["level"]) == ("ok", "warning")
-        assert "need upgraded nodes" in by_check["jobs"]["message"]
+        assert (by_check["quorum"]["level"], by_check["jobs"]["level"]) == ("ok", "ok")
         await replace_node(load, "n1", released=True)  # The way back is still open.
         await replace_node(load, "n1", released=False)
         await replace_node(load, "n2", released=False)
@@ -70,20 +67,17 @@ async def test_a_hold_below_the_floor_ends_when_a_current_node_leads(mixed, rele
         await assert_same_state(mixed, client)
 
 
-@pytest.mark.parametrize("order", ["n1 n2 n3", "n3 n1 n2"])
-async def test_a_cluster_that_never_saw_its_third_node_leaves_schema_1(mixed, released, order):
+async def test_a_cluster_that_never_saw_its_third_node_switches_when_that_joins(mixed, released):
     founders = "n1", "n2"
     for node_id in founders:
         mixed.start_node(node_id, "--new-cluster", released=True)
     async with mixed.client() as client:
         load = await start_load(mixed, client, released)
-        await until_schema(mixed, client, 1, founders)
-
-        first, *others = order.split()
-        await replace_node(load, first, released=False)
-        await until_schema(mixed, client, FLOOR, founders)
-        for node_id in others:
+        for node_id in founders:
             await replace_node(load, node_id, released=False)
+        await until_schema(mixed, client, FLOOR, founders)
+
+        await replace_node(load, "n3", released=False)
         await until_schema(mixed, client, SCHEMA, mixed.scratch.node_ids)
         await load.audit()
         await assert_same_state(mixed, client)

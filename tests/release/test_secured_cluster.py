@@ -27,6 +27,7 @@ class Unpacked(Scratch):
 
     def __init__(self, folder, release):
         super().__init__(folder, ["n2", "n3", "n4"], None)
+        self.release = release
         # -m gives the files the current time, or the run logs would expire.
         archive = release.data / "secured.tar.gz"
         subprocess.run(["tar", "-xmf", archive, "--no-same-owner", "-C", folder], check=True)
@@ -68,7 +69,8 @@ def events(text):
 
 async def assert_data_and_access(cluster):
     scratch, expected = cluster.scratch, cluster.scratch.expected
-    assert_same_jobs(output(cluster, "job", "export", "billing/report"), jobs_of(expected["jobs"]))
+    exported = output(cluster, "job", "export", "billing/report")
+    assert_same_jobs(exported, jobs_of(expected["jobs"]), scratch.release)
     assert output(cluster, "access", "export") == (scratch.folder / "access.yaml").read_text()
     found = events(output(cluster, "access", "log", "--after", "0", "-o", "json"))
     before = events(expected["access_log"])

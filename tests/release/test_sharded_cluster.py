@@ -18,7 +18,7 @@ from tests.release.printed import assert_kept, assert_same_jobs, jobs_of
 from tests.release.test_secured_cluster import events, output
 from tests.support.cluster import PATIENCE_S
 from tests.support.issuer import issuer
-from tests.support.released import RELEASES, shifted_clock, until_shards_use
+from tests.support.released import RELEASES, release_of, shifted_clock, until_shards_use
 from tests.support.shard_processes import ShardedCluster
 from tocsin import AsyncClient, NotAllowed
 from tocsin.shards import MoveState
@@ -38,6 +38,7 @@ class Unpacked(Scratch):
 
     def __init__(self, folder, archive, issuer=None):
         super().__init__(folder, ["n1"], None)
+        self.release = release_of(archive)
         subprocess.run(["tar", "-xmf", archive, "--no-same-owner", "-C", folder], check=True)
         self.credentials, self.config = folder / "fixture/admin.cred", self.config_of("n1")
         self.expected = json.loads((folder / "expected.json").read_text())
@@ -81,15 +82,16 @@ def start(cluster):
     cluster.until_listening("n1")
 
 
-def assert_whole(cluster, expected=None):
+def assert_whole(cluster, expected=None, ignored=()):
     """Call it before a worker runs. Whether and why a run waits depends on the time."""
     expected = expected or cluster.scratch.expected
-    assert_same_jobs(output(cluster, "job", "export"), jobs_of(expected["jobs"]))
+    exported = output(cluster, "job", "export")
+    assert_same_jobs(exported, jobs_of(expected["jobs"]), cluster.scratch.release)
     runs = json.loads(output(cluster, "run", "list", "--limit=0", "-o", "json"))
     found = {run["name"]: run for run in runs}
     assert found.keys() == {run["name"] for run in expected["runs"]}
-    in_order = [found[run["name"]] for run in expected["runs"]]
-    assert_kept(in_order, expected["runs"], {"stateReason", "deferred"})
+    recorded = [run for run in expected["runs"] if run["name"] not in ignored]
+    assert_kept([found[run["name"]] for run in recorded], recorded, {"stateReason", "deferred"})
 
 
 async def assert_work_continues(cluster, admin):

@@ -112,7 +112,7 @@ async def test_the_settings_runs_and_rows_are_those_of_the_release(cluster, shop
         await shop.client.update_job(job["name"], priority=9)
         await shop.client.update_job(job["name"], priority=job["priority"])
     exported = output(cluster, "job", "export")
-    assert_same_jobs(exported, jobs_of(expected["jobs"]))
+    assert_same_jobs(exported, jobs_of(expected["jobs"]), V0_9)
 
     (file := cluster.scratch.folder / "exported.yaml").write_text(exported)
     output(cluster, "job", "apply", "-f", file)

@@ -63,6 +63,12 @@ PREVIOUS = V0_10
 BELOW_FLOOR = tuple(each for each in RELEASES if each.schema < PREVIOUS.schema)
 
 
+def release_of(fixture: Path) -> Release:
+    """The release that recorded a file of `tests/data`."""
+    (release,) = (each for each in RELEASES if each.data == fixture.parent)
+    return release
+
+
 def newest_release_in_ci(releases=RELEASES, *, also=()):
     """Like `each_release`, but leaves the older releases, except `also`, to `make chaos`."""
     kept = releases[-1], *also
