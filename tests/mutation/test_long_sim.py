@@ -35,11 +35,11 @@ FAULTS = {
         views.Plans,
         "(complete without|wrong with) alpha/load",
         4,
-        ("AFTER_RESULTS",),
+        ("AFTER_RESULTS", "UNDONE_WORK"),  # The list would have those runs too.
         (after_states._add_unknown, "until_ms < span.first_ms", "True"),
     ),
-    "a repaired old failure runs again": Fault(
-        checks.NoRepeats, r"~repair-\d+ repeats", 1, ("LASTING_RESULTS",)
+    "a repaired old failure comes back": Fault(
+        views.Grid, r"succeeded\)\] are shown as failed", 1, ("LASTING_RESULTS",)
     ),
     "a monthly job's inputs are forgotten": Fault(
         checks.Needs, "invoice.*(no longer known|waits for nothing)", 8, ("KEEPS_NEEDED_TIMES",)
