@@ -17,6 +17,7 @@ from scripts.write_release_billing import write_billing
 from scripts.write_release_blocked import write_blocked
 from scripts.write_release_cluster import write_cluster
 from scripts.write_release_crash import write_crash
+from scripts.write_release_depot import write_depot
 from scripts.write_release_shards import write_shards
 from scripts.write_release_shop import write_shop
 from scripts.write_release_turns import write_turns
@@ -33,6 +34,7 @@ from tests.support.released import (
     V0_7,
     V0_8,
     V0_9,
+    V0_10,
     Release,
     extract,
     python,
@@ -119,6 +121,11 @@ def save_unswitched(release: Release, released: dict[str, str], folder: Path) ->
         write_unswitched(release, released, folder)
 
 
+def save_depot(release: Release, released: dict[str, str], folder: Path) -> None:
+    if release == V0_10:
+        write_depot(release.data / "depot.tar.gz", released, folder)
+
+
 PARTS = {
     "interface": save_interface,
     "data": save_data,
@@ -131,6 +138,7 @@ PARTS = {
     "billing": save_billing,
     "shop": save_shop,
     "unswitched": save_unswitched,
+    "depot": save_depot,
 }
 
 
