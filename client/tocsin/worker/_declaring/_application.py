@@ -193,7 +193,7 @@ class Application:
         failed = sorted(self._modules - sys.modules.keys())
         errors = self._declaration_errors + [f"importing {name} failed" for name in failed]
         if errors:
-            raise SyncError(errors)
+            raise SyncError([*errors, *self._lazy_modules.failures(self._modules)])
         doubts = [*unloaded, *self._code_warnings()]
         code = Code(
             app=self.app,
@@ -268,13 +268,13 @@ class Application:
             ]
         return [
             f"no job is removed, because some may be missing: {failure}"
-            for failure in self._lazy_modules.failures
+            for failure in self._lazy_modules.failures(self._modules)
         ]
 
     def _load(self) -> None:
         """Calls a Flask factory and loads lazily imported modules. Both can declare jobs."""
         self._flask.load()
-        self._lazy_modules.load(self._modules)
+        self._lazy_modules.load()
 
     def _code_warnings(self) -> list[str]:
         """Warnings that both a sync and a starting worker report."""
@@ -283,7 +283,7 @@ class Application:
     def _start_warnings(self) -> list[str]:
         """A worker starts despite a mistake, because the sync may have had to accept it."""
         ignored = _decorators.ignored(self._job_definitions.values())
-        return [*ignored, *self._code_warnings(), *self._lazy_modules.failures]
+        return [*ignored, *self._code_warnings(), *self._lazy_modules.failures(self._modules)]
 
     def _with_decorators_checked(self, declaration: Declaration) -> Declaration:
         definition = self._job_definitions.get(declaration.document.name)
