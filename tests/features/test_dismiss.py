@@ -234,3 +234,13 @@ async def test_cancelling_a_hung_part_of_a_tolerant_run_does_not_delay_the_next_
     await nights.job("a", "0 1 1,5 * *", queue="unserved", **keys)
     await nights.to("05T02:30")
     assert "a 05T01: stuck" in await nights.listed()
+
+
+@pytest.mark.parametrize("options", ["", "--from 2027-01-01", "--dry-run"])
+async def test_a_dismissal_says_that_it_covers_times_that_are_not_listed(billing, options):
+    billing.failing.add((1, "globex"))
+    await billing.start(latest_only=True)
+    await billing.until(2)
+    assert "that are not listed" in billing.tocsin(f"job dismiss {BILL} {options}")
+    plan = billing.tocsin(f"job repair {BILL} --from 2027-01-01 --dry-run")
+    assert ("it was dismissed" in plan) == (options != "--dry-run")

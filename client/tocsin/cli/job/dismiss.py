@@ -41,6 +41,10 @@ _UNTIL_STOPPED = (
     "start",
     _advice.BLOCKED_HANDLER,
 )
+_UNLISTED_TIMES = (
+    "a dismissal also covers the unsuccessful times of its range that are not listed, such as "
+    "those that a resume skipped; job repair --from leaves them out"
+)
 
 
 @click.command()
@@ -69,7 +73,8 @@ def dismiss(
     """Write off a job's undone work, so that it is no longer listed and will not run.
 
     The command prints its plan, and asks at a terminal. It stops any repair of that work. Only
-    `tocsin run retry` of one dismissed run starts it again.
+    `tocsin run retry` of one dismissed run starts it again. Without --run or --part, it also
+    covers the unsuccessful times that are not listed.
 
     With --part, the part counts as tolerated in each listed run that lacks it. Such a run can then
     succeed, and start the jobs that follow it. Otherwise nothing starts: the times stay failed,
@@ -87,6 +92,7 @@ def dismiss(
     """
     if from_time and to_time and to_time < from_time:
         raise click.UsageError("--from is after the end of the range")
+    is_named = bool(run or part)
     with settings.client() as client:
         request = functools.partial(
             client.dismiss,
@@ -99,9 +105,9 @@ def dismiss(
         )
         if dry_run:
             done = request(validate_only=True)
-            _review(done, yes=True)
+            _review(done, is_named=is_named, yes=True)
         else:
-            _review(request(validate_only=True), yes=yes)
+            _review(request(validate_only=True), is_named=is_named, yes=yes)
             done = request()
         is_empty = not (done.dismissed_count or done.repeated)
         has_succeeded = is_empty and _has_succeeded(client, run, part)
@@ -113,6 +119,8 @@ def dismiss(
         lines = [f"nothing to dismiss: {_named(run, part)} has succeeded"]
     else:
         lines = list(_outcome(done, run, part, dry_run=dry_run))
+    if is_empty:  # There was no plan to say so.
+        lines += _unlisted_times(done.job, is_named=is_named)
     data = as_json(done.job) | {
         "dismissals": [as_json(each) for each in done.dismissals],
         "dismissedCount": str(done.dismissed_count),
@@ -126,12 +134,13 @@ def dismiss(
     )
 
 
-def _review(plan: Dismissed, *, yes: bool) -> None:
+def _review(plan: Dismissed, *, is_named: bool, yes: bool) -> None:
     steps = [_step(plan.job.name, each) for each in plan.dismissals[:ROWS_SHOWN]]
     if more := plan.dismissed_count - len(steps):
         steps.append(f"and {more} more")
     has_begun = any(each.result in _BEGUN for each in plan.dismissals)
     warnings = ["an attempt has already started, and may have had its effect"] * has_begun
+    warnings += _unlisted_times(plan.job, is_named=is_named)
     _plan.review(steps, yes=yes, warnings=[*warnings, *_still_possible(plan)])
 
 
@@ -161,6 +170,12 @@ def _outcome(done: Dismissed, run: str, part: str, *, dry_run: bool) -> Iterator
         if more := done.dismissed_count - len(shown):
             yield f"and {more} more"
         yield from _still_possible(done)
+
+
+def _unlisted_times(job: Job, *, is_named: bool) -> Sequence[str]:
+    """A dismissal of a range or a whole job covers more than the rows that its plan can name."""
+    has_times = bool(job.schedules or job.after)
+    return (_UNLISTED_TIMES,) if has_times and not is_named else ()
 
 
 def _named(run: str, part: str) -> str:
