@@ -20,6 +20,7 @@ CANCELLED_MANY = (
     "its list of parts is wrong"
 )
 WAITS_FOR = "it waits for run"
+THEN_WAITS = "it will then wait"  # begins the reason of a step whose work cannot run yet
 
 
 class Plan(Protocol):

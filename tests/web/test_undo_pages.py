@@ -35,4 +35,5 @@ async def test_the_grid_and_its_repair_name_a_gap(web):
     await web.client.create_job(job)
     assert "tocsin job repair red/tick --gap" in await page(web, "/grid?job=red/tick")
     period = {"parent": job.name, "fromTime": "2020-01-01T00:00:00Z"}
-    assert "tocsin job repair red/tick --gap" in await page(web, "/undone/plan", period)
+    plan = await page(web, "/undone/plan", period)
+    assert re.search(r"tocsin job repair red/tick --from \S+ --to \S+ --gap", plan)

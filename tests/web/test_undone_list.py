@@ -74,6 +74,8 @@ async def test_showing_a_plan_starts_nothing(site):
     assert site.started == ["ingest"]
     for bad in {"parent": 1}, {"parent": "A B"}, {"unknown": ""}:
         await site.post("/undone/plan", bad, status=400)
+    await site.post("/undone/plan", {"parent": "other"}, status=404)
+    await site.create("other/idle")
     assert "Confirm" not in await site.post("/undone/plan", {"parent": "other"})
 
 

@@ -45,7 +45,7 @@ class RepairCalls(ServiceCalls):
             validate_only: Return the plan without changing anything.
 
         Raises:
-            NotFound: The job does not exist.
+            NotFound: The job does not exist, or the namespace has none.
             InvalidArgument: The period begins in the future, or has more than 10,000 jobs or
                 100,000 times without a success.
 

@@ -9,11 +9,13 @@ from dataclasses import dataclass, replace
 from itertools import chain
 
 from tocsin.diagnostics import Advice
-from tocsin_node.core.model import Run, RunState, namespace_of
+from tocsin_node.core.model import Job, Run, RunState, changed, namespace_of, utc_name
+from tocsin_node.core.rules.by_request import recreating
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines.needs import unmet_cause
 from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import Entry, Kind
 from tocsin_node.planning import advice
 from tocsin_node.planning.graph import Span
 from tocsin_node.planning.needs import Gap, Judge, Why, time_text
@@ -67,9 +69,14 @@ def is_waiting(run: Run) -> bool:
 
 
 class Causes:
-    """Finds root causes in one state, and caches them until its log index changes."""
+    """Finds root causes in one state, and caches them until its log index changes.
 
-    def __init__(self, state: State) -> None:
+    Args:
+        advises_periods: `fix` repairs only the needed times, even where those are listed.
+    """
+
+    def __init__(self, state: State, *, advises_periods: bool = False) -> None:
+        self._advises_periods = advises_periods
         self.state, self.judge, self._index = state, Judge(state), state.index
         self._links: dict[str, _Link | None] = {}  # by run
         self._left = 0  # how many more runs the current search may examine
@@ -92,6 +99,19 @@ class Causes:
         failed = link.run.name if link.run is not None and gap.is_failure else ""
         own = gap if link is first else first.gap
         return Blockage(gap, failed, link.waiter, own, sees(gap.job))
+
+    def of_row(self, job: Job, row: Row, sees: Sees) -> Blockage | None:
+        """What would block the work of a row once it is pending again. It may have no run."""
+        if not job.template.needs or row.period is None or row.kind is Kind.TOLERATED:
+            return None
+        if (run := self.state.runs.get(row.run)) is not None:
+            return self.of_run(changed(run, state=RunState.PENDING), sees)
+        if row.entry is not None and row.entry.run:
+            entry = row.entry
+        else:
+            name = f"{job.name}/{utc_name(row.period.nominal_time_ms)}"
+            entry = Entry(row.kind, row.period, row.time_ms, run=name, uid=job.uid)
+        return self.of_run(recreating.pending(self.state, job, entry), sees)
 
     def _link(self, run: Run) -> _Link | None:
         """The way to a run's most serious cause. Among equal causes, the earliest time wins."""
@@ -157,7 +177,14 @@ class Causes:
             times = Span(gap.time_ms, last_ms or self.last_ms(blockage))
             alike_ms = gap.last_ms or gap.time_ms
             run = blockage.run if gap.is_failure else None
-            return advice.for_times(self.state, gap.job, times, alike_ms=alike_ms, run=run)
+            return advice.for_times(
+                self.state,
+                gap.job,
+                times,
+                alike_ms=alike_ms,
+                run=run,
+                only_these=self._advises_periods,
+            )
         override = advice.for_unknown_input(gap.job, waiter.name)
         return {
             Why.DELETED: override,

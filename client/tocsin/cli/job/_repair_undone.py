@@ -122,7 +122,8 @@ def _plan_lines(plan: RepairPlan) -> Iterator[str]:
         return
     steps = [step for step in plan.steps if step.action in _TO_DO]
     for step in steps[:STEPS_SHOWN]:
-        yield f"{step.action} {_work(step)}"
+        obstacle = f"; {step.reason}" if step.reason.startswith(_advice.THEN_WAITS) else ""
+        yield f"{step.action} {_work(step)}{obstacle}"
     if len(steps) > STEPS_SHOWN:
         yield "and more"
     yield _advice.plan_summary(plan)

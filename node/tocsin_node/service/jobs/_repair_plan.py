@@ -8,7 +8,7 @@ Generators yield between small steps, and the state may change during each pause
 """
 
 import enum
-from collections.abc import Container, Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from heapq import merge
 from typing import NamedTuple
@@ -23,9 +23,7 @@ from tocsin_node.core.rerun import RestOfRepair
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.by_request import finishing, recreating, relisting
 from tocsin_node.core.rules.events import failed_runs
-from tocsin_node.core.rules.hooks import stops
 from tocsin_node.core.rules.kernel import checks
-from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import repairs, reruns
 from tocsin_node.core.rules.policies import exclusion
 from tocsin_node.core.rules.undone_work import written_off
@@ -36,7 +34,6 @@ from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind
 from tocsin_node.leader.blocked.stuck import Stuck, StuckRuns, Why
 from tocsin_node.planning import advice, long_repairs, undone
-from tocsin_node.planning.causes import Causes
 from tocsin_node.planning.downstream import RUNS_MAX
 from tocsin_node.planning.graph import Span
 from tocsin_node.planning.overtaken import Overtaken
@@ -44,6 +41,7 @@ from tocsin_node.planning.undone import Row
 from tocsin_node.planning.undone_times import Found, UndoneTimes
 from tocsin_node.service.access import hidden_work
 from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.jobs._repair_obstacles import Obstacles, Taken
 
 _TOO_MANY = f"one repair starts at most {RUNS_MAX:,} runs; repeat it when those have ended"
 _OWN_TIME_DONE = (
@@ -108,7 +106,7 @@ class JobPlanner:
 
     Args:
         room: how many more runs the repair may start.
-        repaired: the upstream jobs for which the same repair starts work.
+        taken: the work of the repair's earlier steps.
     """
 
     def __init__(
@@ -120,17 +118,16 @@ class JobPlanner:
         *,
         room: int,
         options: Options,
-        repaired: Container[str],
+        taken: Taken,
     ) -> None:
         self._state, self._job, self._caller = state, job, caller
         self._room = room
         self._why_full = _TOO_MANY
-        self._repaired = repaired
         self._gap, self._relist, self._part, self._period = options
         self._busy = finishing.Busy(state, job)
         self._continuing = long_repairs.of_job(state, job)
         self._times = UndoneTimes(state, job)
-        self._causes = Causes(state)
+        self._obstacles = Obstacles(state, job, caller, taken, has_period=self._period is not None)
         self._overtaken = Overtaken(state, job)
         self._is_catching_up = stuck.is_catching_up
         self._removed = stuck.removed
@@ -151,6 +148,13 @@ class JobPlanner:
         Args:
             unlisted: the further rows of the period, oldest first.
         """
+        for step in self._decided(only, unlisted):
+            if step and step.run_count and (why := self._obstacles.of_planned(step.row)):
+                yield replace(step, reason=f"{_advice.THEN_WAITS}: {why}")
+            else:
+                yield step
+
+    def _decided(self, only: set[str] | None, unlisted: Sequence[Row]) -> Iterator[Step | None]:
         other_stuck, without_row = dict(self._stuck), set(only or ())
         for row in self._rows(unlisted):
             if not self._is_wanted(row):
@@ -205,15 +209,15 @@ class JobPlanner:
         run = self._state.runs.get(row.run)
         if run is None or checks.ended(run) or run.hand_retry_count or run.is_rerun:
             return True
-        return self._is_blocked_from_outside(run, self._period)
+        obstacle = self._obstacles.of_run(run)
+        return obstacle is not None and not obstacle.is_taken
 
-    def _is_blocked_from_outside(self, run: Run, period: Span) -> bool:
-        """Whether a run waits for work that a person must fix, and that this repair leaves."""
-        if (blockage := self._causes.of_run(run, self._caller.sees)) is None:
-            return False
-        root = blockage.gap
-        is_in_period = period.first_ms <= root.time_ms <= period.last_ms
-        return not (is_in_period and root.job in self._repaired)
+    def _within(self, row: Row) -> Span | None:
+        """The times of a row to which its advice must keep; None without a period."""
+        if self._period is None or row.period is None:
+            return None
+        first_ms = max(self._period.first_ms, row.period.from_ms)
+        return Span(first_ms, min(self._period.last_ms, row.period.to_ms))
 
     def _of_unfinished(self, name: str) -> Step | None:
         """The step for a named run that is neither listed nor stuck."""
@@ -305,13 +309,15 @@ class JobPlanner:
             return Step(row, Action.REFUSE, advice.OLDER if row.entry else advice.DROPPED)
         if advice.is_withdrawn(self._state, self._job.name):
             action = Action.LEAVE if row.is_unlisted else Action.REFUSE
-            return Step(row, action, str(advice.for_removed_run(row.job)))
+            return Step(row, action, str(advice.for_removed_run(row.job, self._within(row))))
         if row.times:
             return self._of_unlisted_times(row)
         if row.entry is not None and not row.run:
             return (yield from self._of_times(row, row.entry))
         if row.kind is Kind.GAP and not (self._gap or row.is_running):
-            return Step(row, Action.REFUSE, str(advice.for_row(self._state, row)))
+            return Step(
+                row, Action.REFUSE, str(advice.for_row(self._state, row, self._within(row)))
+            )
         step = self._of_run(row)
         if step.action is not Action.RETRY:
             return step
@@ -452,7 +458,9 @@ class JobPlanner:
         if found.upstream_is_busy and not wanted:
             return Step(row, Action.WAIT, f"it follows {found.upstream}", is_moving=True)
         if entry.kind is Kind.GAP and not self._gap:
-            return Step(row, Action.REFUSE, str(advice.for_entry(self._state, self._job, entry)))
+            return Step(
+                row, Action.REFUSE, str(advice.for_row(self._state, row, self._within(row)))
+            )
         if not wanted:
             return Step(row, Action.REFUSE, found.problem)
         return self._backfill(row, entry, found, wanted)
@@ -489,8 +497,8 @@ class JobPlanner:
 
     def _waiting(self, row: Row, run: Run | None) -> Step:
         """The step for work that has an unfinished run, or that a repair will give one (None)."""
-        if why := self._obstacle(run):
-            return Step(row, Action.WAIT, why)
+        if (obstacle := self._obstacles.of_run(run)) is not None:
+            return Step(row, Action.WAIT, obstacle.why)
         other = self._run_ahead(run)
         why = "it has not finished" if other is None else _advice.waits_for(other.name)
         return Step(row, Action.WAIT, why, is_moving=True)
@@ -507,19 +515,6 @@ class JobPlanner:
         if other.hand_retry_count or other.is_rerun or self._caller.is_hidden(state, other):
             return None
         return other
-
-    def _obstacle(self, run: Run | None) -> str:
-        """What a person must remove before the work can continue; "" if nothing."""
-        state, name = self._state, self._job.name
-        if holds.is_holding(state, name) and (run is None or holds.has_waiting_work(state, run)):
-            return f"the job is held; to release it: tocsin job resume {name}"
-        if run is None or run.name not in state.waiting:
-            return ""
-        if (stop := stops.first(state, run)) is not None and stop.needs_person:
-            return stop.message(state, run)
-        if run.awaits_needs and self._causes.of_run(run, self._caller.sees) is not None:
-            return self._causes.explain(run, self._caller.sees)
-        return ""
 
 
 def is_in(period: Span | None, times: Period | None) -> bool:
