@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.features.test_inferred_settings import finalize, held  # noqa: F401
+from tests.support.old_schemas import inferring_nothing
 from tests.support.team import team  # noqa: F401
 from tocsin import Job, Notify, Permanent, Worker
 from tocsin.testing import Cluster
@@ -104,20 +104,20 @@ async def test_its_own_retries_win_and_survive_an_edit_and_an_export(team, keys,
         assert "no changes" in team.tocsin("job diff -f -", exported).stderr
 
 
-async def test_a_stored_one_keeps_its_settings_until_it_is_deployed_again(held):
-    apply(held)
-    before = await held.client.get_job("a")
+async def test_a_stored_one_keeps_its_settings_until_it_is_deployed_again(team):
+    with inferring_nothing():
+        apply(team)
+    before = await team.client.get_job("a")
     assert (len(before.notify.events), retries(before)) == (4, (3, 10, 3_600))
-    await finalize(held)
-    await held.client.update_job("a", priority=9)
-    edited = await held.client.get_job("a")
+    await team.client.update_job("a", priority=9)
+    edited = await team.client.get_job("a")
     assert (edited.notify, edited.retry_policy) == (before.notify, before.retry_policy)
     assert edited.outdated_defaults == ("notify_on", "max_attempts")
-    exported = held.tocsin("job export a").stdout
+    exported = team.tocsin("job export a").stdout
 
-    apply(held)
-    deployed = await held.client.get_job("a")
+    apply(team)
+    deployed = await team.client.get_job("a")
     assert (set(deployed.notify.events), retries(deployed)) == (PROBLEMS, (40, 5, 3_600))
-    held.tocsin("job apply -f -", exported)
-    kept = await held.client.get_job("a")
+    team.tocsin("job apply -f -", exported)
+    kept = await team.client.get_job("a")
     assert (kept.notify, kept.retry_policy) == (before.notify, before.retry_policy)

@@ -4,13 +4,18 @@ from datetime import UTC, date, datetime
 
 import pytest
 
-from tests.features.test_run_days import held
+from tests.support.old_schemas import held_at, leading_at
 from tocsin import Cron, Job, Param, Permanent, Worker
 from tocsin._specs.job_diff import difference_lines
 
-__all__ = ["held"]
-
 DAY = {"day": "today"}
+
+
+@pytest.fixture
+def held():
+    """Stores jobs as 0.9.0 did, until the upgrade is finalized."""
+    with held_at(12), leading_at(12):
+        yield
 
 
 class Chain:

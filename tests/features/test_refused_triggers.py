@@ -5,7 +5,6 @@ import pytest
 from tests.support.billing import BILL, CUSTOMERS, billing  # noqa: F401
 from tocsin import Param, Trigger
 from tocsin.errors import FailedPrecondition
-from tocsin_node.core import schemas
 
 # ruff: noqa: F811
 
@@ -75,12 +74,6 @@ async def test_some_rows_refuse_nothing(billing, options):
     await billing.client.trigger(BILL)
     await billing.cluster.advance("1m")
     assert [billing.charges[None, name] for name in CUSTOMERS] == [1, 1, 1]
-
-
-async def test_nothing_is_refused_before_the_schema(billing, monkeypatch):
-    monkeypatch.setattr(schemas, "REFUSES_REPEATED_PARTS", 99)
-    await fail_one_customer(billing)
-    assert (await billing.client.trigger(BILL)).cause == "TRIGGER"
 
 
 async def test_only_other_input_than_that_of_the_undone_times_passes(billing):

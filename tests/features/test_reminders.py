@@ -140,7 +140,9 @@ async def test_a_reminder_names_ten_jobs_and_counts_the_rest(team):
 
 async def test_a_summary_names_the_jobs_of_its_reminder(team):
     await team.subscribe(events=PROBLEMS, summary=timedelta(days=1))
-    await team.fail("a", "b")
+    # The second failure must get a delivery of its own, or the reminder would be sent alone.
+    await team.fail("a")
+    await team.fail("b")
     await team.advance(DAY + HOUR)
     await team.fail("c")
     await team.advance(DAY)

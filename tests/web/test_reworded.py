@@ -43,8 +43,11 @@ async def post(site, path, body):
 
 
 async def press(site, markup, label):
-    button = rf"""data-rpc="(\S*)" data-body='([^']*)' [^>]*>{label}</button>"""
+    button = rf"""(?:data-plan|data-rpc="(\S*)") data-body='([^']*)'[^>]*>{label}</button>"""
     ((rpc, body),) = re.findall(button, markup)
+    if not rpc:
+        await press(site, await post(site, "/undone/plan", json.loads(body)), "Confirm")
+        return
     assert "error" not in json.loads(await post(site, f"/v1/{rpc}", json.loads(body)))
 
 
