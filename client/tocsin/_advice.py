@@ -93,12 +93,18 @@ def in_code(option: str) -> str:
     return f"set {option} in the job's @worker.job, and sync its application"
 
 
-def plan_summary(plan: Plan) -> str:
-    """As in `stop 1 attempt, run 1 part with its usual key, then pay/report`; "" for no work."""
+def plan_summary(plan: Plan, *, gap: bool = False) -> str:
+    """As in `stop 1 attempt, run 1 part with its usual key, then pay/report`; "" for no work.
+
+    Args:
+        gap: the plan may have the times of a gap, whose runs are not named like scheduled ones.
+    """
     if not plan.run_count:
         return ""
     steps = [f"stop {counted(plan.stop_count, 'attempt')}"] if plan.stop_count else []
-    if plan.part_count and plan.run_count > 1:  # Some of the runs may have no parts.
+    if gap:
+        steps.append(f"start {counted(plan.run_count, 'run')}")
+    elif plan.part_count and plan.run_count > 1:  # Some of the runs may have no parts.
         parts = counted(plan.part_count, "unfinished part")
         steps.append(f"start {plan.run_count} runs with their usual keys, including {parts}")
     elif plan.part_count:

@@ -205,8 +205,11 @@ def instant(value: datetime) -> datetime:
     """Converts an aware datetime to UTC.
 
     Raises:
+        TypeError: The value is not a datetime.
         ValueError: The datetime is naive.
     """
+    if not isinstance(value, datetime):
+        raise TypeError(f"got {type(value).__name__} for a time: use an aware datetime")
     if value.tzinfo is None:
         raise ValueError(f"{value.isoformat()} has no time zone: use an aware datetime")
     return value.astimezone(UTC)

@@ -216,3 +216,19 @@ def test_the_outcome_names_the_jobs_that_follow(tocsin):
     tocsin.job("a")
     done = tocsin(f"job repair a {PERIOD}")
     assert done.stdout == "default/a: finished 2 runs; next: default/b\n"
+
+
+def test_an_error_about_the_period_names_the_option(tocsin):
+    tocsin.job("a")
+    done = tocsin("job repair a --from 2030-01-01")
+    assert done.exit_code == 2
+    assert "--from: " in done.stderr
+    assert "from_time" not in done.stderr
+
+
+def test_the_plan_of_a_gap_promises_no_usual_keys(tocsin):
+    tocsin.job("a", latest_only=False)
+    tocsin.client.delete_job("a")
+    tocsin.advance("2027-03-03T00:30:00Z")
+    tocsin.job("a", latest_only=False)
+    assert "plan: start 2 runs" in tocsin("job repair a --gap --dry-run").stderr.splitlines()

@@ -165,3 +165,22 @@ async def test_a_repeated_request_does_not_retry_an_unlisted_run_again(p):
     p.broken.clear()
     plan, _ = await repaired(p, "a", day(1), request_id="x")
     assert (plan.repeated, p.ran) == (True, [])
+
+
+@pytest.mark.parametrize("has_later_run", [True, False])
+async def test_the_plan_warns_if_skipped_times_of_an_ordered_job_run_late(p, has_later_run):
+    await p.job("a", HOURLY, **IN_ORDER)
+    await p.to("01 01:30")
+    await skip_until(p, "01 03:30")
+    if has_later_run:
+        await p.to("01 04:30")
+    plan, _ = await repaired(p, "a", day(1))
+    assert hours(p) == [2, 3]
+    warnings = [note for note in plan.notes if "such as default/a/20270301T040000Z" in note]
+    assert len(plan.notes) == len(warnings) == has_later_run
+
+
+@pytest.mark.parametrize("first", [day(1).date(), "2027-03-01"])
+async def test_a_period_needs_datetimes(p, first):
+    with pytest.raises(TypeError, match="use an aware datetime"):
+        await p.client.repair_undone("a", from_time=first)

@@ -2,8 +2,8 @@
 
 from collections.abc import Generator, Iterable
 
-from tocsin_node.core.model import Job, Overlap, Run, namespace_of
-from tocsin_node.core.store.counters import key_scope
+from tocsin_node.core.model import Cause, Job, Origin, Overlap, Run, namespace_of, new_run
+from tocsin_node.core.store.counters import key_of, key_scope
 from tocsin_node.core.store.lines import Place, place_of
 from tocsin_node.core.store.state import State
 
@@ -34,6 +34,23 @@ class Overtaken:
             if run.stage.holds_key or self._knows_all_since(run):
                 return ()
         return (f"{name}: later runs of its concurrency key may have already run; {self._advice}",)
+
+    def of_backfill(self, first_ms: int) -> Generator[None, None, tuple[str, ...]]:
+        """The warnings about scheduled times that have had no run, from `first_ms` on."""
+        state, job = self._state, self._job
+        if job.template.overlap is not Overlap.IN_ORDER or not job.template.schedules:
+            return ()
+        if self._last is None:
+            self._last = yield from self._last_started()
+        origin = Origin(Cause.BACKFILL, first_ms, first_ms, state.time_ms, state.index)
+        key = key_of(new_run(job, f"{job.name}/next", origin))
+        if key not in self._last:
+            return ()
+        due_ms, _, last, _ = self._last[key]
+        if due_ms <= first_ms:
+            return ()
+        later = f"later runs of its concurrency key have already run, such as {last}"
+        return (f"{job.name} backfills times, but {later}; {self._advice}",)
 
     def _last_started(self) -> Generator[None, None, dict[str, Place]]:
         last: dict[str, Place] = {}

@@ -64,7 +64,7 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
         # A script needs no --yes, unless there is something to check first.
         is_risky = gap or bool(found.notes)
         _plan.review(
-            _plan_lines(found), yes=yes or dry_run, warnings=found.notes, required=is_risky
+            _plan_lines(found, gap=gap), yes=yes or dry_run, warnings=found.notes, required=is_risky
         )
         for note in () if found.run_count else found.notes:  # An empty plan is not printed.
             _output.note(f"warning: {note}")
@@ -117,7 +117,7 @@ def _jobs(client: Client, scope: str) -> list[str]:
     return [job.name for job in islice(client.list_jobs(scope[:-1]), JOBS_READ) if job.schedules]
 
 
-def _plan_lines(plan: RepairPlan) -> Iterator[str]:
+def _plan_lines(plan: RepairPlan, *, gap: bool) -> Iterator[str]:
     if not plan.run_count:
         return
     steps = [step for step in plan.steps if step.action in _TO_DO]
@@ -126,7 +126,7 @@ def _plan_lines(plan: RepairPlan) -> Iterator[str]:
         yield f"{step.action} {_work(step)}{obstacle}"
     if len(steps) > STEPS_SHOWN:
         yield "and more"
-    yield _advice.plan_summary(plan)
+    yield _advice.plan_summary(plan, gap=gap)
 
 
 def _follow(

@@ -7,6 +7,7 @@ import click
 from tocsin.cli import _complete, _plan
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
 from tocsin.cli.job import _repair_undone
+from tocsin.errors import InvalidArgument
 
 
 @click.command()
@@ -61,4 +62,10 @@ def repair(
     if from_time and to_time and to_time < from_time:
         raise click.UsageError("--from is after the end of the range")
     work = _repair_undone.Work(name, run, gap, relist, from_time, to_time)
-    _repair_undone.repair(settings, work, dry_run=dry_run, yes=yes, no_wait=no_wait)
+    try:
+        _repair_undone.repair(settings, work, dry_run=dry_run, yes=yes, no_wait=no_wait)
+    except InvalidArgument as error:
+        if error.field == "from_time":  # Only the cluster can judge it, by its own clock and jobs.
+            error.field = "--from"
+            error.message = error.message.removeprefix("from_time: ")
+        raise

@@ -149,10 +149,19 @@ class JobPlanner:
             unlisted: the further rows of the period, oldest first.
         """
         for step in self._decided(only, unlisted):
-            if step and step.run_count and (why := self._obstacles.of_planned(step.row)):
-                yield replace(step, reason=f"{_advice.THEN_WAITS}: {why}")
-            else:
+            if step is None or not step.run_count:
                 yield step
+            else:
+                yield (yield from self._with_cautions(step))
+
+    def _with_cautions(self, step: Step) -> Generator[None, None, Step]:
+        """Adds what a person should know about work that the repair starts."""
+        if step.action is Action.BACKFILL and step.row.period is not None:
+            out_of_order = yield from self._overtaken.of_backfill(step.row.period.from_ms)
+            step = replace(step, warnings=(*out_of_order, *step.warnings))
+        if why := self._obstacles.of_planned(step.row):
+            return replace(step, reason=f"{_advice.THEN_WAITS}: {why}")
+        return step
 
     def _decided(self, only: set[str] | None, unlisted: Sequence[Row]) -> Iterator[Step | None]:
         other_stuck, without_row = dict(self._stuck), set(only or ())

@@ -121,7 +121,8 @@ async def plan(request: Request) -> Response:
     asked.validate_only = True
     asked.request_id = new_request_id()
     found = (await view.call(asked)).plan
-    return await view.render("_plan", plan=found, summary=_advice.plan_summary(found), body=body)
+    summary = _advice.plan_summary(found, gap=asked.gap)
+    return await view.render("_plan", plan=found, summary=summary, body=body)
 
 
 async def _pages(view: View, parent: str) -> Sequence[job_pb2.ListUndoneResponse]:
