@@ -9,6 +9,8 @@ from dataclasses import KW_ONLY, dataclass
 from datetime import date, datetime, timedelta
 from typing import Any
 
+from tocsin._input.numbers import InexactNumber, exact_float
+
 __all__ = ["Param", "ParamType"]
 
 PARAMS_MAX = 32
@@ -161,7 +163,7 @@ def typed(kind: ParamType, text: str) -> Value:
             expected += "; for a larger one, such as an ID, declare the parameter with type: string"
     elif kind is ParamType.NUMBER:
         if len(text) <= 100 and _NUMBER.fullmatch(text) and math.isfinite(float(text)):
-            return int(text) if _INTEGER.fullmatch(text) else float(text)
+            return int(text) if _INTEGER.fullmatch(text) else _float(text)
         expected = "a number"
     elif kind is ParamType.BOOLEAN:
         if text.lower() in ("true", "false"):
@@ -176,6 +178,13 @@ def typed(kind: ParamType, text: str) -> Value:
     else:
         return text
     raise ValueError(f"got {_shown(text)}, expected {expected}")
+
+
+def _float(text: str) -> float:
+    try:
+        return exact_float(text)
+    except InexactNumber as error:
+        raise ValueError(f"{error}; round it, or declare the parameter with type: string") from None
 
 
 def allowed(param: Param, text: str) -> Value:

@@ -1,5 +1,6 @@
 """An import uses the namespace of a team's credential, and never makes a line run twice."""
 
+import re
 from pathlib import Path
 
 from tests.support import advice as sites
@@ -77,3 +78,61 @@ def test_a_file_that_an_admin_imported_keeps_its_namespace(onboard, tmp_path, mo
     assert "--namespace web --force" in team.tocsin(line, stdin=CRON_JOB).stderr
     assert Path("imported/tidy.yaml").read_text() == written
     assert team.tocsin(f"{line} --namespace web --force", stdin=CRON_JOB).stdout == "web/tidy\n"
+
+
+def options_in(refused, purpose):
+    return re.search(rf"{purpose}, pass ([^.]+)", refused.stderr)[1]
+
+
+def test_the_same_lines_under_another_name_are_refused(onboard, tmp_path):
+    team, line = onboard("twice"), "5 * * * * /bin/ledger\n"
+    (tmp_path / "ct").write_text(line)
+    team.tocsin(f"crontab import {tmp_path}/ct --tz UTC")
+    imported = jobs(team, "ledger")
+    for options in "--dry-run", "--partial", "--prune", "--namespace twice", "":
+        refused = team.tocsin(f"{IMPORT} {options}", 2, stdin=f"{line}@daily /bin/fresh\n")
+        assert f"stdin:1 is already the job {imported[0]}, and would run twice" in refused.stderr
+    assert (jobs(team, "ledger"), jobs(team, "fresh")) == (imported, [])
+
+    update = options_in(refused, "To update that import")
+    assert "no changes" in team.tocsin(f"{IMPORT} {update}", stdin=line).stdout
+    elsewhere = options_in(team.tocsin(IMPORT, 2, who="admin", stdin=line), "To update that import")
+    assert "no changes" in team.tocsin(f"{IMPORT} {elsewhere}", who="admin", stdin=line).stdout
+
+    team.tocsin(f"{IMPORT} {options_in(refused, 'crontab')}", stdin=line)
+    assert "no changes" in team.tocsin(IMPORT, stdin=line).stdout
+    assert len(jobs(team, "ledger")) == 2
+
+
+def test_a_file_name_that_is_no_valid_prefix_gets_other_advice(onboard, tmp_path):
+    team, line = onboard("names"), "5 * * * * /bin/census\n"
+    (tmp_path / "Old Crontab").write_text(line)
+    team.tocsin(f"crontab import '{tmp_path}/Old Crontab' --tz UTC")
+    assert "name the file Old-Crontab." in team.tocsin(IMPORT, 2, stdin=line).stderr
+    (tmp_path / "Old-Crontab").write_text(line)
+    assert "no changes" in team.tocsin(f"crontab import {tmp_path}/Old-Crontab --tz UTC").stdout
+
+
+def test_a_line_that_moves_to_another_file_never_has_two_jobs(onboard, tmp_path):
+    team, line = onboard("moves"), "5 * * * * /bin/mover\n"
+    first, second = tmp_path / "first", tmp_path / "second"
+    first.write_text(f"@daily /bin/one\n{line}")
+    second.write_text("@daily /bin/two\n")
+    team.tocsin(f"crontab import {first} {second} --tz UTC")
+    first.write_text("@daily /bin/one\n")
+    second.write_text(f"@daily /bin/two\n{line}")
+    for files in second, f"{first} {second}":
+        refused = team.tocsin(f"crontab import {files} --tz UTC", 2)
+        assert "If the line has moved" in refused.stderr
+    team.tocsin(f"crontab import {first} {second} --tz UTC --prune")
+    (name,) = jobs(team, "mover")
+    assert name.startswith("moves/second-")
+
+
+def test_files_of_one_import_may_share_a_line(onboard, tmp_path):
+    team = onboard("pair")
+    for name in "first", "second":
+        (tmp_path / name).write_text("5 * * * * /bin/shared\n")
+    team.tocsin(f"crontab import {tmp_path}/first --tz UTC")
+    team.tocsin(f"crontab import {tmp_path}/first {tmp_path}/second --tz UTC")
+    assert len(jobs(team, "shared")) == 2

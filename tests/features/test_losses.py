@@ -278,7 +278,7 @@ async def test_a_trigger_says_that_it_replaced_a_timer(site):
 async def test_dev_counts_for_a_job_that_left_its_files(site, capsys, monkeypatch):
     monkeypatch.setattr(_dev_source, "grant", lambda *_: None)
     path = site.folder / "jobs.yaml"
-    path.write_text("job: red/new\nhandler: work\n")
+    path.write_text("job: default/new\nhandler: work\n")  # In `red`, it would look like a rename.
     before = await site.census()
     LOADED.parent.mkdir()
     LOADED.write_text('{"red/busy": "jobs.yaml"}')

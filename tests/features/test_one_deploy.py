@@ -1,7 +1,9 @@
 """Every source of a deploy treats a situation in the same way, in a dry run and for real."""
 
 import json
+import re
 import shlex
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -10,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from tocsin import Job, SyncError, Worker
-from tocsin.cli import cli
+from tocsin.cli import cli, worker_run
 from tocsin.cli._options import Settings
 from tocsin.testing import Cluster
 from tocsin_node.cli import _dev_source
@@ -39,17 +41,16 @@ class Team:
         result = CliRunner().invoke(command, words, stdin, obj=settings, catch_exceptions=False)
         return Deployed(result.exit_code in accepted, result.output)
 
-    def sync(self, jobs, *, dry_run):
-        worker = Worker(app="shop", namespace="shop")
-        for name, cron in jobs.items():
-            worker.job(name, cron=cron, handler=name)(lambda: None)
+    def sync(self, jobs, *, dry_run, force=False):
         try:
-            return Deployed(True, str(worker.sync(self.client, dry_run=dry_run)))
+            report = application(jobs).sync(self.client, dry_run=dry_run, force=force)
+            return Deployed(True, str(report))
         except SyncError as error:
             return Deployed(False, str(error))
 
-    def apply(self, jobs, *, dry_run):
+    def apply(self, jobs, *, dry_run, force=False):
         line = "job apply -f - --prune --namespace shop --yes" + " --dry-run" * dry_run
+        line += " --force" * force
         return self.invoke(cli, shlex.split(line), job_file(jobs))
 
     def diff(self, jobs, *, dry_run):
@@ -70,12 +71,30 @@ class Team:
             click.command()(lambda: _dev_source.Source(path, None).load(self.client))
         )
 
+    def dev_code(self, jobs, *, dry_run):
+        @click.command()
+        @click.pass_obj
+        def start(settings):
+            worker_run._sync_to_dev_node(application(jobs), settings)
+
+        try:
+            return self.invoke(start)
+        except SyncError as error:
+            return Deployed(False, str(error))
+
     def stored(self):
         return {job.name: job.etag for job in self.client.list_jobs()}
 
     def name_of(self, word):
         (name,) = (name for name in self.stored() if word in name)
         return name
+
+
+def application(jobs):
+    worker = Worker(app="shop", namespace="shop")
+    for name, cron in jobs.items():
+        worker.job(name, cron=cron, handler=name)(lambda: None)
+    return worker
 
 
 def job_file(jobs):
@@ -90,6 +109,7 @@ def team(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     _dev_source.LOADED.parent.mkdir()
     monkeypatch.setattr(_dev_source, "grant", lambda *_: None)  # The cluster has no access control.
+    monkeypatch.setattr(worker_run, "grant", lambda *_: None)
     with Cluster.embedded(now="2027-01-01T00:30:00Z") as cluster, cluster.sync_client() as client:
         yield Team(cluster, client)
 
@@ -211,3 +231,71 @@ def test_files_bring_back_a_job_that_a_sync_retired(team):
     assert team.client.get_job("shop/load").retired
     assert team.apply({"load": HOURLY}, dry_run=False).is_accepted
     assert not team.client.get_job("shop/load").paused
+
+
+@pytest.mark.parametrize("source", ["dev", "dev_code"])
+def test_dev_refuses_a_rename_until_the_old_job_is_deleted(team, source):
+    way = Way(team, source, dry_run=False)
+    way.prepare(remind=HOURLY)
+    team.client.trigger("shop/remind", delay="1h")
+    follow(team, "shop/remind", "elsewhere/report")
+    refused = way.deploy(nudge=DAILY)
+    assert not refused.is_accepted
+    assert "shop/remind would be removed, with 1 future timer" in refused.output
+    assert "--force" not in refused.output
+    command = re.search(r"`tocsin (job delete .*?)`", refused.output)[1]
+    deleted = team.invoke(cli, shlex.split(command))
+    assert deleted.is_accepted, deleted.output
+    assert way.deploy(nudge=DAILY).is_accepted
+
+
+def test_dev_refuses_a_crontab_under_a_new_name_with_advice_that_it_can_take(team):
+    def load(name):
+        Path(name).write_text(f"{HOURLY} /bin/echo load\n")
+        source = click.command()(lambda: _dev_source.Source(Path(name), "UTC").load(team.client))
+        return team.invoke(source)
+
+    assert load("old").is_accepted
+    refused = load("new")
+    assert not refused.is_accepted
+    assert "--prefix" not in refused.output
+    command = re.search(r"`tocsin (job delete .*?)`", refused.output)[1]
+    assert team.invoke(cli, shlex.split(command)).is_accepted
+    assert load("new").is_accepted
+    assert team.name_of("load").startswith("default/new-")
+
+
+@pytest.mark.parametrize("source", ["sync", "apply"])
+@pytest.mark.parametrize("fate", ["deleted", "retired"])
+def test_the_refusal_of_a_rename_says_what_force_does(team, source, fate):
+    deploy = getattr(team, source)
+    deploy({"bill": DAILY}, dry_run=False)
+    team.client.apply_job(replace(team.client.get_job("shop/bill"), latest_only=False))
+    if fate == "retired":
+        team.client.trigger("shop/bill", delay="1h")
+    refused = deploy({"charge": DAILY}, dry_run=False)
+    assert re.findall("deleted|retired", refused.output) == [fate]
+    assert deploy({"charge": DAILY}, dry_run=False, force=True).is_accepted
+    assert ("shop/bill" in team.stored()) == (fate == "retired")
+
+
+def test_a_removed_follower_is_not_called_scheduled(team):
+    team.apply({"load": HOURLY}, dry_run=False)
+    team.client.apply_job(Job(name="shop/report", handler="report", after=["shop/load"]))
+    (warning,) = team.apply({"load": HOURLY}, dry_run=False).lines("warning", "shop/report")
+    assert warning.startswith("warning: shop/report follows shop/load and is no longer defined")
+
+
+@pytest.mark.parametrize(
+    ("dry_run", "summary"),
+    [(True, "would retire 1, 1 unchanged"), (False, "1 retired, 1 unchanged")],
+)
+def test_a_crontab_import_counts_the_jobs_that_it_retires(team, dry_run, summary):
+    team.crontab({"load": HOURLY, "tidy": DAILY}, dry_run=False)
+    load = team.name_of("load")
+    team.client.trigger(load, delay="1h")
+    assert summary in team.crontab({"tidy": DAILY}, dry_run=dry_run).output.splitlines()
+    line = "crontab import - --tz UTC --namespace shop --prune --dry-run -o json"
+    output = team.invoke(cli, shlex.split(line), f"{DAILY} /bin/echo tidy\n").output
+    data, _ = json.JSONDecoder().raw_decode(output, output.index("{"))
+    assert (data["noLongerInFile"], data["atStake"][load]["timerCount"]) == ([load], 1)

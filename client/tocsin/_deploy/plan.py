@@ -53,7 +53,8 @@ class Source:
         needed: The refusal for a removed job and a job that runs after it.
         emptied: The refusal for a namespace that would lose this many jobs, and keep none of the
             source's. With None, that is allowed.
-        renamed: The advice that ends the refusal of a likely rename, for the old job's full name.
+        renamed: The advice in the refusal of a likely rename, for the old job's full name. If there
+            is a `cause`, it ends with the option that waives the refusal, whose effect follows.
             With None, a new job is never taken for a renamed one.
         starts_workers: The workers of its jobs start right after the deploy, so none is missing.
     """
@@ -282,5 +283,8 @@ def _check_renames(plan: Plan) -> None:
     created = [answer for answer in plan.answers.values() if answer.created]
     for old, new in removals.replaced_with_work(plan.obsolete, created, plan.lost):
         if not plan.rollbacks.includes(old.name):
-            problem = removals.rename_problem(old, new, plan.lost[old.name])
-            plan.refusals.append(f"{problem}. {plan.source.renamed(old.name)}")
+            lost = plan.lost[old.name]
+            sentences = [removals.rename_problem(old, new, lost), plan.source.renamed(old.name)]
+            if plan.source.cause is not None:
+                sentences.append(removals.forced_effect(old, lost))
+            plan.refusals.append(". ".join(sentences))

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from tocsin._deploy.owners import DEPLOYS, is_paused_by_a_person, owes_work
 from tocsin._losses import Losses, suffix
-from tocsin._specs.job_documents import namespace_of
+from tocsin._specs.job_documents import comes_after, namespace_of
 from tocsin.types import Applied, Job
 
 
@@ -74,12 +74,23 @@ def rename_problem(old: Job, new: Collection[Applied], lost: Losses) -> str:
     )
 
 
+def forced_effect(old: Job, lost: Losses) -> str:
+    """What happens to a job that seems to be renamed, if the refusal is waived."""
+    if not owes_work(old, lost):
+        return "The old job is then deleted"
+    return (
+        "The old job is then retired with its work, which waits until that job is defined again, "
+        "unless a worker still serves its handler"
+    )
+
+
 def schedule_warnings(leaving: Iterable[Job]) -> Iterator[str]:
     """Nothing pages for a job that is gone, so a lost import or file must be noticed here."""
     for job in leaving:
-        starts_itself = job.schedules or job.fixed_delay or job.after
-        if starts_itself and not (job.finished or job.paused):
-            yield (
-                f"{job.name} is a scheduled job that is no longer defined, so it stops running, "
-                "and no alert reports that"
-            )
+        if job.finished or job.paused:
+            continue
+        effect = "is no longer defined, so it stops running, and no alert reports that"
+        if job.schedules or job.fixed_delay:
+            yield f"{job.name} is a scheduled job that {effect}"
+        elif job.after:
+            yield f"{job.name} follows {', '.join(comes_after(job))} and {effect}"

@@ -1,4 +1,4 @@
-"""Recognizes a renamed function among the jobs that a sync creates and removes."""
+"""Recognizes a renamed function among the jobs that a sync creates and removes, and advises."""
 
 from collections.abc import Callable, Iterator, Sequence
 from difflib import SequenceMatcher
@@ -11,26 +11,41 @@ PAIRS_MAX = 10_000  # more than this is no rename by hand
 
 
 def rename_hints(
-    removed: Sequence[Job], created: Sequence[Applied], name_option: Callable[[str], str]
+    removed: Sequence[Job],
+    created: Sequence[Applied],
+    name_option: Callable[[str], str],
+    *,
+    is_for_dev: bool,
 ) -> Iterator[str]:
     """Pairs jobs with the same handler, or else the same work. The most similar names go first.
 
     Args:
         name_option: The option that declares the job of a full name.
+        is_for_dev: The old job is already deleted here, so the advice is for other clusters.
     """
     if len(removed) * len(created) > PAIRS_MAX:
         return
     returned = {each.job.name for each in created if each.returned}
     pairs = [(old, new.job) for old in removed for new in created if _is_alike(old, new.job)]
     pairs.sort(key=lambda pair: _likeness(*pair), reverse=True)
+    where = " on a cluster that still has it" if is_for_dev else ""
     paired: set[str] = set()
     for old, new in pairs:
         if paired.isdisjoint((old.name, new.name)):
             paired.update((old.name, new.name))
-            yield _hint(old, new, name_option(old.name), has_returned=new.name in returned)
+            advice = f"To keep the old job{where}, declare it with {name_option(old.name)}"
+            yield _hint(old, new, advice, has_returned=new.name in returned)
 
 
-def _hint(old: Job, new: Job, option: str, *, has_returned: bool) -> str:
+def dev_rename_advice(old: str, keep: str) -> str:
+    """`tocsin dev` has no --force, because it deploys after each save."""
+    return (
+        f"After a rename, {keep}. Otherwise run `tocsin job delete {old} --cancel-running --yes`, "
+        "and save again. If tocsin dev has stopped, first start it with --reload"
+    )
+
+
+def _hint(old: Job, new: Job, advice: str, *, has_returned: bool) -> str:
     """A return probably undoes a rename, so it gets no advice to keep the job that it replaces."""
     pause = ", and does not inherit its pause" if is_paused_by_a_person(old) else ""
     effect = (
@@ -39,10 +54,7 @@ def _hint(old: Job, new: Job, option: str, *, has_returned: bool) -> str:
     )
     if has_returned:
         return f"{new.name} returns, and looks like the earlier name of {old.name}. {effect}"
-    return (
-        f"{new.name} looks like a rename of {old.name}, but is a new job. {effect}. To keep the "
-        f"old job, declare it with {option}"
-    )
+    return f"{new.name} looks like a rename of {old.name}, but is a new job. {effect}. {advice}"
 
 
 def _is_alike(old: Job, new: Job) -> bool:

@@ -17,7 +17,7 @@ from tocsin._deploy.code import Code, alias_clashes, with_handler_kept
 from tocsin._deploy.other_jobs import OtherJobs
 from tocsin._deploy.outcome import Outcome, finish, predict
 from tocsin._deploy.plan import Plan, Source, emptied_namespaces, plan_jobs, plan_removals
-from tocsin._deploy.renames import rename_hints
+from tocsin._deploy.renames import dev_rename_advice, rename_hints
 from tocsin._deploy.team import duplicates, in_own_namespace, with_queues_kept
 from tocsin._deploy.upstream import resolved
 from tocsin._deploy.waiting import WaitingRuns
@@ -115,12 +115,12 @@ def _plan(client: Client, code: Code, *, prune: bool, allow_empty: bool, force: 
         plan_removals(client, plan, gone, allow_empty=allow_empty, force=force)
     _check_owners(client, plan, code.app, owned)
     _check_aliases(plan, code, owned)
-    _check_waiting_runs(client, plan, code, owned, force=force)
+    _check_waiting_runs(client, plan, code, owned, force=force or code.is_for_dev)
     if errors := [*errors, *plan.errors()]:
         raise SyncError(errors)
 
     diff = [line for each in plan.changed() for line in plan.change(client, each).lines()]
-    return _Sync(code, plan, owned, diff, list(_renames(plan, name_option)))
+    return _Sync(code, plan, owned, diff, list(_renames(plan, code, name_option)))
 
 
 def _source(code: Code, name_option: Callable[[str], str]) -> Source:
@@ -145,12 +145,14 @@ def _source(code: Code, name_option: Callable[[str], str]) -> Source:
     def renamed(old: str) -> str:
         return (
             f"After a rename, keep the job with {name_option(old)}. Otherwise pass --force (in "
-            "Python, force=True), and the old job is retired with its work: the new job cannot "
-            "run it, so it waits until the old job is declared again"
+            "Python, force=True)"
         )
 
+    def renamed_in_dev(old: str) -> str:
+        return dev_rename_advice(old, f"keep the job with {name_option(old)}")
+
     if code.is_for_dev:  # No old worker remains to finish the runs of a removed job.
-        return Source(cause=None, needed=needed, starts_workers=True)
+        return Source(cause=None, needed=needed, renamed=renamed_in_dev, starts_workers=True)
     return Source(cause=PauseCause.SYNC, needed=needed, emptied=emptied, renamed=renamed)
 
 
@@ -196,12 +198,12 @@ def _check_waiting_runs(
             plan.warnings += warnings
 
 
-def _renames(plan: Plan, name_option: Callable[[str], str]) -> Iterator[str]:
+def _renames(plan: Plan, code: Code, name_option: Callable[[str], str]) -> Iterator[str]:
     # The advice for a rename would store one environment's code under the other's names.
     emptied = emptied_namespaces(plan)
     gone = [job for job in (*plan.obsolete, *plan.kept) if namespace_of(job.name) not in emptied]
     created = [answer for answer in plan.answers.values() if answer.created]
-    return rename_hints(gone, created, name_option)
+    return rename_hints(gone, created, name_option, is_for_dev=code.is_for_dev)
 
 
 def _owned(declaration: Declaration, app: str) -> Document:

@@ -27,6 +27,7 @@ from typing import Any
 from tocsin import _scripts
 from tocsin._input.documents import DocumentError, Parsed, definitions
 from tocsin._input.files import MIB
+from tocsin._input.numbers import InexactNumber, exact_float
 from tocsin._input.tree import FAULTS_MAX, NO_VALUE, Fault, Node, join, known_keys, shown
 from tocsin._mistakes import Mistake
 from tocsin._specs import job_params
@@ -573,7 +574,10 @@ def _json_value(node: Node, path: str, reader: _Reader) -> Any:
     number = json.loads(text)
     if number in (math.inf, -math.inf):
         raise ValueError(f"{text} is too large for a number")
-    return number
+    try:
+        return exact_float(text) if isinstance(number, float) else number
+    except InexactNumber as error:
+        raise ValueError(f"{error}; round it, or put it in quotes") from None
 
 
 def _untyped(job: Node) -> Iterator[tuple[str, Node]]:

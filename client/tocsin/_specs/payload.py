@@ -4,6 +4,7 @@ import json
 from typing import Any, Never
 
 from tocsin._input.nesting import is_deeper_than
+from tocsin._input.numbers import InexactNumber, exact_float
 from tocsin._specs.errors import SpecError
 from tocsin.params import BUILT_IN_HANDLERS
 from tocsin.types import Job
@@ -98,11 +99,15 @@ def _read_json(payload: bytes, option: str, advice: str) -> object:
         return found
 
     try:
-        read = json.loads(payload, parse_constant=_no_constant, object_pairs_hook=members)
+        read = json.loads(
+            payload, parse_float=exact_float, parse_constant=_no_constant, object_pairs_hook=members
+        )
         if is_deeper_than(read, DEPTH_MAX):
             raise RecursionError
     except RecursionError:
         raise SpecError(f"{option} {_TOO_DEEP}") from None
+    except InexactNumber as error:
+        raise SpecError(f"{option}: {error}; round it, or put it in double quotes") from error
     except ValueError as error:
         raise SpecError(f"{option} is not JSON ({error}); {advice}") from error
     if twice:

@@ -21,6 +21,7 @@ import click
 from tocsin._deploy import plan as deploy
 from tocsin._deploy.batches import validate_all
 from tocsin._deploy.outcome import Outcome, finish, predict
+from tocsin._deploy.owners import DEPLOYS, is_retired
 from tocsin._deploy.team import team_jobs, with_queues_kept
 from tocsin._imports.report import LEASE
 from tocsin._input.files import folder_entries, read_text, source_name
@@ -37,6 +38,7 @@ from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import DURATION, usage_errors
 from tocsin.crontab import DIFFERENCES_FROM_CRON, Entry, Plan, machine_zone, parse_crontab
+from tocsin.crontab._copies import Copy, copies
 from tocsin.crontab._edits import edited
 from tocsin.crontab._machine import (
     current_user,
@@ -82,6 +84,16 @@ def _needed(job: str, follower: str) -> str:
 
 # An edited line is a new job, and so no rename. `_check_prune` refuses an empty crontab.
 _SOURCE = deploy.Source(cause=PauseCause.PRUNE, needed=_needed)
+
+
+class WouldRunTwice(BadInput):
+    """Some lines already have jobs from a crontab of another name."""
+
+    def __init__(self, found: Sequence[Copy], advice: str) -> None:
+        more = f", as would {len(found) - 1:,} more" if len(found) > 1 else ""
+        self.problem = f"{found[0].problem()}{more}"
+        self.jobs = sorted({each.stored.name for each in found})
+        super().__init__(f"{self.problem}. {advice}")
 
 
 @click.group()
@@ -208,7 +220,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
     _check_names(steps)
     _tell_apart(steps, options["namespace"])
     if options["offline"]:
-        _finish(settings, plans, steps, [], options, lost={}, done=False)
+        _finish(settings, plans, steps, [], options, lost={}, at_stake={}, done=False)
         return
     with contextlib.ExitStack() as stack:
         try:
@@ -216,6 +228,8 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
             if not is_named:
                 options["namespace"] = _implied_namespace(client, steps, scopes)
             plan, gone = _plan_deploy(client, steps, scopes, options)
+            if not options["prefix"]:
+                _check_copies(client, steps, plan, options["namespace"], is_named=is_named)
         except (ApiError, ConfigError) as error:
             # Show the parsed lines before reporting the error.
             _print_plan(settings, plans, steps)
@@ -236,9 +250,10 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
         _note_outcome(client, plan, outcome, done=done)
         _note_old_mail(client, steps, options["namespace"])
     if options["prune"]:
-        gone = outcome.names("delete")
+        gone = [*outcome.names("delete"), *outcome.names("retire")]
     lost = {name: plan.lost[name] for name in outcome.names("delete")}
-    _finish(settings, plans, steps, gone, options, lost=lost, done=done)
+    at_stake = {name: plan.lost[name] for name in outcome.names("retire")}
+    _finish(settings, plans, steps, gone, options, lost=lost, at_stake=at_stake, done=done)
     if outcome.errors():
         click.get_current_context().exit(1)
 
@@ -276,6 +291,28 @@ def _implied_namespace(
             "if someone has imported these lines into another, delete those jobs"
         )
     return namespace
+
+
+def _check_copies(
+    client: Client, steps: Sequence[_Step], plan: deploy.Plan, namespace: str, *, is_named: bool
+) -> None:
+    """Raises WouldRunTwice if a new line has a job that this import neither defines nor prunes."""
+    created = {each.where: plan.answers[each.name].job for each in plan.created()}
+    if not created:
+        return
+    files = {step.job.labels[LABEL] for step in steps}
+    known = {step.job.labels[LABEL] for step in steps if step.action in ("update", "no change")}
+    # As in `_implied_namespace`, only a new file can belong to another namespace.
+    scope = namespace if is_named or files == known else ""
+    own = {step.job.name for step in steps} | {job.name for job in plan.obsolete}
+    with collecting(None):
+        stored = client.list_jobs(scope, f"handler={HANDLER}")
+        others = (job for job in stored if job.name not in own and not is_retired(job, *DEPLOYS))
+        found = copies(created, others)
+    if found:
+        is_new_file = found[0].new.labels[LABEL] not in known
+        advice = found[0].advice(is_new_file=is_new_file, is_alone=len(files) == 1)
+        raise WouldRunTwice(found, advice)
 
 
 def _plan_deploy(
@@ -510,22 +547,29 @@ def _finish(
     options: dict[str, Any],
     *,
     lost: Mapping[str, Losses],
+    at_stake: Mapping[str, Losses],
     done: bool,
 ) -> None:
-    """Prints the plan, what was done with it, and what the user should know."""
+    """Prints the plan, what was done with it, and what the user should know.
+
+    Args:
+        lost: By deleted job, what goes with it.
+        at_stake: By retired job, the work that keeps it.
+    """
     refused = _refusals(plans, steps)
     if settings.output in {"json", "yaml"}:
         data = _plan_json(plans, steps, gone, done=done)
         if options["prune"]:
             data["losses"] = {name: losses_json(each) for name, each in lost.items()}
+            data["atStake"] = {name: losses_json(each) for name, each in at_stake.items()}
         _output.show_object(settings, lambda: data, name="", text=lambda: None)
     else:
         _print_plan(settings, plans, steps)
     if settings.output in ("table", "wide"):
-        click.echo(_summary(steps, refused, done=done, pruned=len(gone) if options["prune"] else 0))
-    if options["prune"] and gone:
+        click.echo(_summary(steps, refused, done=done, deleted=len(lost), retired=len(at_stake)))
+    if lost:
         detail = suffix(total(lost.values()))
-        _output.note(f"{'deleted' if done else 'would delete'}: {' '.join(gone)}{detail}")
+        _output.note(f"{'deleted' if done else 'would delete'}: {' '.join(lost)}{detail}")
     if gone and not refused and not options["prune"]:
         _output.note(
             f"warning: no longer in the file but still a job: {' '.join(gone)}; --prune deletes"
@@ -630,15 +674,16 @@ def _print_plan(settings: Settings, plans: Sequence[Plan], steps: Sequence[_Step
         _output.note(f"{source}:{','.join(lines)}: {remark}")
 
 
-def _summary(steps: Sequence[_Step], refused: int, *, done: bool, pruned: int) -> str:
+def _summary(
+    steps: Sequence[_Step], refused: int, *, done: bool, deleted: int, retired: int
+) -> str:
     counts = Counter(step.action for step in steps)
+    counts.update(delete=deleted, retire=retired)
     changes = [
         f"{verb} {counts[verb]}" if not done else f"{counts[verb]} {verb}d"
-        for verb in ("create", "update")
+        for verb in ("create", "update", "delete", "retire")
         if counts[verb]
     ]
-    if pruned:
-        changes.append(f"{pruned} deleted" if done else f"delete {pruned}")
     if counts["unknown"]:
         changes.append(f"create or update {counts['unknown']}")
     said = ", ".join(changes)

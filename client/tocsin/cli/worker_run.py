@@ -140,4 +140,4 @@ def _sync_to_dev_node(worker: Worker, settings: Settings) -> None:
         grant(client, uses)
         if worker.app is not None or worker._declarations:
             worker._is_for_dev = True
-            click.echo(worker.sync(client, force=True))
+            click.echo(worker.sync(client))

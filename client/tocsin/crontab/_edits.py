@@ -20,7 +20,7 @@ def edited(removed: Sequence[Job], created: Sequence[Job]) -> set[str]:
     """
     replaced: set[str] = set()
     taken: set[str] = set()
-    likenesses: tuple[Callable[[Job], Hashable], ...] = _command, _schedule
+    likenesses: tuple[Callable[[Job], Hashable], ...] = command_of, _schedule
     for likeness in likenesses:
         candidates: dict[Hashable, list[str]] = defaultdict(list)
         for job in created:
@@ -34,7 +34,7 @@ def edited(removed: Sequence[Job], created: Sequence[Job]) -> set[str]:
     return replaced
 
 
-def _command(job: Job) -> Hashable:
+def command_of(job: Job) -> str:
     try:
         return str(json.loads(job.payload)["command"]).strip()
     except ValueError, KeyError, TypeError:  # Someone has given the job other work.

@@ -10,7 +10,12 @@ SLUG_CHARS_MAX = 26
 HASH_CHARS = 8
 
 ALMOST_ASSIGNMENT = re.compile(r"""["']?([A-Za-z_][A-Za-z0-9_]*)["']?[ \t]*=""")
+_PREFIX = re.compile(r"[a-z0-9][a-z0-9._-]*")
 _NAME = re.compile(rf"(?P<stem>.*)-(?P<digest>[0-9a-f]{{{HASH_CHARS}}}(?:-[0-9]{{1,5}})?)")
+
+
+def is_prefix(text: str) -> bool:
+    return len(text) <= PREFIX_CHARS_MAX and _PREFIX.fullmatch(text) is not None
 
 
 def digest_of(name: str) -> str:

@@ -16,6 +16,7 @@ from tocsin.crontab._names import (
     HASH_CHARS,
     PREFIX_CHARS_MAX,
     command_slug,
+    is_prefix,
     slugify,
 )
 from tocsin.crontab._plan import (
@@ -83,7 +84,7 @@ def parse_crontab(
     if default_zone is not None and not is_zone_name(default_zone):
         raise CrontabError(f"got the time zone {default_zone!r}, expected {_ZONE_EXPECTED}")
     prefix = slugify(Path(source_name).name, PREFIX_CHARS_MAX) if job_prefix is None else job_prefix
-    if len(prefix) > PREFIX_CHARS_MAX or not _NAME_PART.fullmatch(prefix):
+    if not is_prefix(prefix):
         raise CrontabError(
             f"got the prefix {prefix!r}, expected 1 to {PREFIX_CHARS_MAX} of a-z 0-9 . _ -, "
             "beginning with a letter or digit"
@@ -117,7 +118,6 @@ _LIKE_ENTRY = re.compile(r"-?(?:@[A-Za-z]+|(?:[0-9*,/~-]+[ \t]+){3})")
 _MAIL_OPTION = re.compile(r"^-n(?:[ \t]+|$)")
 _PATHS = ("SHELL", "PATH", "HOME")
 _CRON_SETTINGS = ("MAILTO", "MAILFROM", "CRON_TZ", "RANDOM_DELAY")
-_NAME_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 _ZONE_EXPECTED = "an IANA name such as Europe/Berlin or UTC"
 # Control characters, and the surrogates that stand for invalid UTF-8. No payload can hold them.
 _UNSTORABLE = re.compile("[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")

@@ -10,15 +10,16 @@ import click
 from tocsin._deploy import plan as planning
 from tocsin._deploy.batches import store_all
 from tocsin._deploy.outcome import Outcome, finish
+from tocsin._deploy.renames import dev_rename_advice
 from tocsin._durable import write_private
 from tocsin._input import files
 from tocsin._losses import suffix
 from tocsin._specs.job_diff import stored_job
 from tocsin._transport.dev_folder import FOLDER
 from tocsin.cli import _output
-from tocsin.cli._files import list_files
+from tocsin.cli._files import BadInput, list_files
 from tocsin.cli._grants import grant
-from tocsin.cli.crontab import import_
+from tocsin.cli.crontab import WouldRunTwice, import_
 from tocsin.cli.job import _deploying
 from tocsin.cli.job.files import placed, read_files
 from tocsin.client import Client
@@ -34,8 +35,12 @@ def _needed(job: str, follower: str) -> str:
     )
 
 
-# A developer renames and removes jobs freely, and wants no old runs to remain.
-_DEV_FILES = planning.Source(cause=None, needed=_needed)
+def _renamed(old: str) -> str:
+    return dev_rename_advice(old, f"change the name in the file back to {old.partition('/')[2]}")
+
+
+# A developer who removes a job wants none of its runs to remain.
+_DEV_FILES = planning.Source(cause=None, needed=_needed, renamed=_renamed)
 
 
 class Source:
@@ -79,7 +84,14 @@ class Source:
 
     def _import(self, *arguments: str) -> None:
         with import_.make_context("", list(arguments), parent=self._ctx) as ctx:
-            import_.invoke(ctx)
+            try:
+                import_.invoke(ctx)
+            except WouldRunTwice as error:  # Its advice names options that `tocsin dev` lacks.
+                raise BadInput(
+                    f"{error.problem}. Run `tocsin job delete {' '.join(error.jobs)} "
+                    "--cancel-running --yes`, and save again. If tocsin dev has stopped, first "
+                    "start it with --reload"
+                ) from error
 
     def _apply(self, client: Client) -> None:
         names = list_files([str(self.path)], recursive=True).files

@@ -48,8 +48,7 @@ def _renamed(old: str) -> str:
     """The file may leave the namespace to a variable or a credential, so this names none."""
     return (
         f"After a rename, change the name in the file back to {old.partition('/')[2]}. Otherwise "
-        "pass --force, and the old job is retired with its work: the new job cannot run it, so it "
-        "waits until the old job is defined again"
+        "pass --force"
     )
 
 
