@@ -122,4 +122,5 @@ async def test_a_rename_is_refused_for_undone_work_or_the_same_schedule(team, ha
         source = edited(RENAMED, '"0 1 * * *"', '"0 2 * * *"')
     with pytest.raises(SyncError, match=r'pay/bill would be removed.*name="bill"') as refusal:
         sync(team, source)
-    assert "the new job cannot run it" in str(refusal.value)
+    fate = "retired with its work" if has_failed else "deleted"
+    assert f"The old job is then {fate}" in str(refusal.value)
