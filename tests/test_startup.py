@@ -118,3 +118,8 @@ def test_threads_can_send_their_first_triggers_at_once(node, tmp_path):
     command = [sys.executable, "-c", FIRST_TRIGGERS]
     names = subprocess.check_output(command, cwd=tmp_path, env=environment, timeout=60)
     assert len(set(names.split())) == 8
+
+
+def test_loading_for_a_worker_does_not_evaluate_djangos_settings():
+    program = "import tocsin.django, tocsin._lazy_imports as imports; imports.load_for_worker()"
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -48,7 +48,7 @@ def _may_run(name: str) -> bool:
 
 def _resolve(module: ModuleType) -> None:
     for name, value in list(vars(module).items()):
-        if isinstance(value, LazyImportType):
+        if type(value) is LazyImportType:  # `isinstance` would evaluate Django's lazy settings.
             # The code that needs a missing extra reports that when it is used.
             with contextlib.suppress(ModuleNotFoundError):
                 getattr(module, name)

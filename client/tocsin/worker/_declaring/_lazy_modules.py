@@ -60,7 +60,7 @@ class LazyModules:
 def _defines(module: object, name: str) -> bool:
     """A package that has only imported its submodule lazily does not define it yet."""
     value = getattr(module, "__dict__", {}).get(name)
-    return value is not None and not isinstance(value, LazyImportType)
+    return value is not None and type(value) is not LazyImportType
 
 
 def _package_of(module: str) -> str:
