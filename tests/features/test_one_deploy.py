@@ -224,6 +224,16 @@ def test_a_partial_import_keeps_the_job_of_a_line_whose_edit_the_cluster_refuses
     assert team.stored() == before
 
 
+def test_applying_an_export_does_not_bring_back_a_job_that_a_sync_retired(team):
+    team.sync({"load": HOURLY, "other": DAILY}, dry_run=False)
+    team.client.trigger("shop/load", delay="1h")
+    team.sync({"other": DAILY}, dry_run=False)
+    exported = team.invoke(cli, ["job", "export"]).output
+    assert "shop/load" in exported
+    assert team.invoke(cli, ["job", "apply", "-f", "-"], exported).is_accepted
+    assert team.client.get_job("shop/load").retired
+
+
 def test_files_bring_back_a_job_that_a_sync_retired(team):
     team.sync({"load": HOURLY, "other": DAILY}, dry_run=False)
     team.client.trigger("shop/load", delay="1h")

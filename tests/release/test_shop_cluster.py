@@ -114,9 +114,7 @@ async def test_the_settings_runs_and_rows_are_those_of_the_release(cluster, shop
     exported = output(cluster, "job", "export")
     assert_same_jobs(exported, jobs_of(expected["jobs"]), V0_9)
 
-    # A file that defines the retired job would bring it back.
-    defined = [job for job in jobs_of(exported) if job["job"] != "pay/legacy"]
-    (file := cluster.scratch.folder / "exported.json").write_text(json.dumps(defined))
+    (file := cluster.scratch.folder / "exported.yaml").write_text(exported)
     output(cluster, "job", "apply", "-f", file)
     assert output(cluster, "job", "export") == exported
     # Some parameters now name the zone that they always had.

@@ -36,6 +36,7 @@ from tocsin._deploy.stranded import grouped, is_edit
 from tocsin._deploy.team import displaced
 from tocsin._deploy.workers import missing_workers
 from tocsin._losses import Losses
+from tocsin._owner_labels import APP_LABEL
 from tocsin._specs import losses
 from tocsin._specs.job_diff import Change, change_of
 from tocsin._specs.job_documents import Document, comes_after, namespace_of
@@ -145,7 +146,7 @@ def plan_jobs(
     plan = Plan(source, documents, Rollbacks(client))
     for document, answer in zip(documents, answers, strict=True):
         _add_document(client, plan, document, answer)
-    plan.returning = list(_returning(client, plan.answers.values()))
+    plan.returning = list(_returning(client, source, plan.answers.values()))
     plan.outlooks.resume(plan.returning)
 
     changed = [plan.answers[document.name].job for document in plan.changed()]
@@ -186,14 +187,19 @@ def _says_something(answer: Applied) -> bool:
     return answer.created or is_edit(answer) or bool(job.warnings) or is_retired(job, *DEPLOYS)
 
 
-def _returning(client: Client, answers: Collection[Applied]) -> Iterator[str]:
+def _returning(client: Client, source: Source, answers: Collection[Applied]) -> Iterator[str]:
     stored = [each for each in answers if not each.created]
     jobs = [each.job for each in stored if not each.changed]
     # The answer for a changed job has only its new definition, and not its pause.
     changed = {each.job.name for each in stored if each.changed}
     for namespace in sorted(set(map(namespace_of, changed))):
         jobs += (job for job in client.list_jobs(namespace, "paused=true") if job.name in changed)
-    return (job.name for job in jobs if is_retired(job, *DEPLOYS))
+    # An export still has the application's label. Applying it must not undo a sync's removal.
+    of_applications = {each.job.name for each in stored if APP_LABEL in each.job.labels}
+    for job in jobs:
+        is_export = source.cause is not PauseCause.SYNC and job.name in of_applications
+        if is_retired(job, *DEPLOYS) and not (is_export and job.paused_by is PauseCause.SYNC):
+            yield job.name
 
 
 def _announce_rollbacks(plan: Plan, jobs: Iterable[str]) -> None:
