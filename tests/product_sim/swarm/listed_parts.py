@@ -5,7 +5,7 @@ import random
 from unittest import mock
 
 from tests.product_sim import definitions, site
-from tests.product_sim.actions import runs
+from tests.product_sim.actions import backfills, runs
 from tests.product_sim.checks.check import Check
 from tests.product_sim.swarm import actions, handlers
 from tests.product_sim.swarm.lists import Lists
@@ -39,7 +39,7 @@ class Listing:
         rng = random.Random(f"listing {seed}")
         self.lists = Lists(seed)
         self.features = list(dict.fromkeys([*self.features, "parts"]))
-        self.actions = [each for each in self.actions if each is not actions.backfills.repair]
+        self.actions = [each for each in self.actions if each is not backfills.repair]
         self.actions += rng.sample((*runs.ACTIONS, *[actions.fill_payload_quota] * 3), 3)
         if rng.random() < 0.5:
             self.actions += [runs.retry, runs.retry_all, runs.cancel_and_retry]

@@ -146,7 +146,16 @@ def trigger(sim, job):
         if again:
             with pytest.raises(FailedPrecondition, match="tocsin job repair"):
                 send(delay=delay)
-        sim.model.triggered(name, send(delay=delay, again=again).name, key)
+        # Releases before the list refused no trigger.
+        again = again or not sim.model.is_upgraded
+        try:
+            run = send(delay=delay, again=again)
+        except FailedPrecondition as error:
+            # The times that wait for a resume would repeat the trigger's parts too.
+            if not (job.is_paused and job.spec.parts and "tocsin job resume" in str(error)):
+                raise
+            run = send(delay=delay, again=True)
+        sim.model.triggered(name, run.name, key)
         sim.review()
 
 
