@@ -1,6 +1,6 @@
 """A period is an option of the one repair, which also takes its times that are not listed."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -184,3 +184,21 @@ async def test_the_plan_warns_if_skipped_times_of_an_ordered_job_run_late(p, has
 async def test_a_period_needs_datetimes(p, first):
     with pytest.raises(TypeError, match="use an aware datetime"):
         await p.client.repair_undone("a", from_time=first)
+
+
+async def test_a_failure_that_leaves_the_list_after_the_plan_still_runs(billing, monkeypatch):
+    billing.failing.add((1, "globex"))
+    await billing.start(parts="fixed", latest_only=True)
+    await billing.cluster.advance("2027-01-01T01:59:58Z")
+    billing.heal()
+    propose = _repair_undone.UndoneRepairs._propose
+
+    async def after_a_later_success(*arguments):
+        monkeypatch.undo()
+        await billing.cluster.advance(4)
+        await propose(*arguments)
+
+    monkeypatch.setattr(_repair_undone.UndoneRepairs, "_propose", after_a_later_success)
+    await billing.client.repair_undone(BILL, from_time=datetime(2027, 1, 1, tzinfo=UTC))
+    await billing.cluster.advance("1m")
+    billing.assert_charged_once([1, 2])

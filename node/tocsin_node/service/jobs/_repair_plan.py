@@ -27,6 +27,7 @@ from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pipelines import repairs, reruns
 from tocsin_node.core.rules.policies import exclusion
 from tocsin_node.core.rules.undone_work import written_off
+from tocsin_node.core.rules.undone_work.undone import is_latest_only
 from tocsin_node.core.store import places
 from tocsin_node.core.store.lines import Place, place_of
 from tocsin_node.core.store.results import last_result
@@ -377,7 +378,7 @@ class JobPlanner:
         # With a period, earlier times may have been refused, so `in_order` runs need room too.
         if self.work.size >= self._room and not (is_ordered and self._period is None):
             return Step(row, Action.REFUSE, self._why_full)
-        if row.is_unlisted:
+        if row.is_unlisted or self._may_leave_list(row, run):
             self.work.unlisted.add(row.run)
         warnings = tuple(advice.repair_warnings(state, job, run, entry, keeps_list=not relists))
         if not relists and (time_ms := self._time_awaited_by_backfill(entry)):
@@ -392,6 +393,12 @@ class JobPlanner:
         self.work.relisted.append(row.run)
         unlisted = row._replace(parts=(), part_count=0)
         return Step(unlisted, Action.RELIST, run_count=1, warnings=warnings)
+
+    def _may_leave_list(self, row: Row, run: Run | None) -> bool:
+        """Whether a later result could unlist a run of the period before its retry is applied."""
+        if self._period is None or row.kind is not Kind.FAILED or recreating.is_needed(run):
+            return False
+        return is_latest_only(self._state, self._job)
 
     def _time_awaited_by_backfill(self, entry: Entry | None) -> int | None:
         """The time of an evicted run, if the record of a `backfill --downstream` has its failure.
