@@ -124,7 +124,7 @@ class Sleepers:
         self.share = share
         self.woken_count = self.restored_count = 0
         self._rng = random.Random(f"{seed} snoozes")
-        self._promised = {}  # by checkpoint: the key, attempt and earliest time of the next call
+        self._promised = {}  # by checkpoint: the key, attempt and period of the snooze
 
     def worker_type(self, base):
         before_call = self._before_call
@@ -144,14 +144,16 @@ class Sleepers:
     async def _before_call(self, sim, context):
         now_ms, own = ms(sim.now()), (context.idempotency_key, context.attempt)
         if context.checkpoint:
-            promised, wake_ms = self._promised[context.checkpoint]
-            if own != promised or now_ms < wake_ms:
+            promised, snoozed_ms, wake_ms = self._promised[context.checkpoint]
+            # repair.md: a repair restarts a stuck run, which may be one that keeps snoozing.
+            may_be_restarted = getattr(sim, "repaired_ms", 0) >= snoozed_ms
+            if own != promised or (now_ms < wake_ms and not may_be_restarted):
                 sim.fail(f"Snoozes: {own} woke at {now_ms}, not {promised} at {wake_ms}")
             self.woken_count += 1
             await context.save_checkpoint_async(b"")
         if self._rng.random() < self.share:
             seconds, mark = self._rng.choice((1, 1_200, 9_000)), b"%d" % len(self._promised)
-            self._promised[mark] = own, now_ms + seconds * 1_000
+            self._promised[mark] = own, now_ms, now_ms + seconds * 1_000
             await context.save_checkpoint_async(mark)
             raise Snooze(seconds)
 
