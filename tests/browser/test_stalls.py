@@ -47,6 +47,7 @@ async def test_blocked_jobs_are_shown_and_an_edit_moves_a_waiting_run(
             await click("Review changes")
             await expect(page.locator("#review")).to_contain_text("send_v2")
             await click("Save")
+            await page.wait_for_url(lambda url: "/edit" not in url)
             await expect(main).to_contain_text("send_v2")
             for path, text in {
                 "": re.compile(r"refused the connection.*Blocks\s*data/load", re.DOTALL),
