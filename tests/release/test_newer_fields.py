@@ -12,7 +12,16 @@ from tocsin_node.admission import RequestError
 from tocsin_node.service import newer_fields
 
 # Fields that an older leader may ignore, by the reason.
-EXEMPT: dict[str, str] = {}
+EXEMPT: dict[str, str] = {
+    "A weaker pause is better than none, and the response shows which it is": (
+        "PauseJobRequest.hold_triggers"
+    ),
+    "An older leader starts every trigger for now during a pause": (
+        "TriggerJobRequest.ignore_pause TriggerJobLaterRequest.ignore_pause "
+        "TriggerJobsRequest.Trigger.ignore_pause"
+    ),
+    "Output only": "Job.holds_triggers",
+}
 
 
 def short(descriptor):

@@ -74,6 +74,8 @@ def from_run(message: run_pb2.Run) -> Run:
         replaced=message.replaced,
         kept=message.kept,
         overtakes_retry=message.overtakes_retry,
+        held=message.held,
+        left_out_parts=tuple(message.left_out_parts),
         archived=message.archived,
         before_restore=message.before_restore,
         uncounted_drains_left=message.uncounted_drains_left,

@@ -356,6 +356,8 @@ class Job:
             Running attempts finish, and the other children are cancelled.
         host_wait: How long a child waits for an absent host. Default: 10 minutes.
         held: Output only. Its pause also keeps waiting runs from starting.
+        holds_triggers: Output only. Its pause also holds triggers for now. A hold lacks this only
+            if it was made by an earlier release, or through gRPC without `hold_triggers`.
         resume_time: Output only. When its pause ends by itself.
         silent: Output only. Its pause is silent; see `pause_job`.
         due_allowance: Output only. The job is blocked once it has had due work for this long
@@ -453,6 +455,7 @@ class Job:
     held_run_count: int = 0
     skipped_run_count: int | None = field(default=None, compare=False, repr=False)
     skipped_timer_count: int = field(default=0, compare=False, repr=False)
+    holds_triggers: bool = field(default=False, compare=False, repr=False)
     held_for_restore: bool = field(default=False, compare=False, repr=False)
     held_for_removal: bool = field(default=False, compare=False, repr=False)
     retired: bool = field(default=False, compare=False, repr=False)

@@ -232,6 +232,9 @@ class Run:
         kept: A trigger with `keep_existing` or `keep_unfinished` left this run's input unchanged.
         overtakes_retry: A trigger found that an earlier run of its key waits for a retry, and may
             execute after this one. The client also logs a warning.
+        held: A trigger found that the job is paused, so this run waits for the resume.
+        left_out_parts: The parts that a trigger leaves out, because they were dismissed for its
+            day. To run one, name it in `only`.
         archived: It is no longer in memory, and was read from the archive. It cannot be retried.
         before_restore: It is archived, and ended in the cluster whose backup was restored.
         uncounted_drains_left: How many more attempts a drain may stop without counting.
@@ -307,6 +310,8 @@ class Run:
     replaced: bool = field(default=False, compare=False)
     kept: bool = field(default=False, compare=False)
     overtakes_retry: bool = field(default=False, compare=False, repr=False)
+    held: bool = field(default=False, compare=False, repr=False)
+    left_out_parts: tuple[str, ...] = field(default=(), compare=False, repr=False)
     archived: bool = field(default=False, compare=False)
     before_restore: bool = field(default=False, compare=False)
     shortened: bool = field(default=False, compare=False, repr=False)

@@ -473,6 +473,7 @@ class Job(_message.Message):
     QUIET_UNDONE_COUNT_FIELD_NUMBER: _builtins.int
     HIDDEN_UNDONE_COUNT_FIELD_NUMBER: _builtins.int
     HELD_FIELD_NUMBER: _builtins.int
+    HOLDS_TRIGGERS_FIELD_NUMBER: _builtins.int
     RESUME_TIME_FIELD_NUMBER: _builtins.int
     HELD_RUN_COUNT_FIELD_NUMBER: _builtins.int
     SKIPPED_RUN_COUNT_FIELD_NUMBER: _builtins.int
@@ -642,6 +643,8 @@ class Job(_message.Message):
     """
     held: _builtins.bool
     """Output only. The job's pause also keeps its waiting runs from starting."""
+    holds_triggers: _builtins.bool
+    """Output only. Its pause also holds triggers for now; see `PauseJobRequest.hold_triggers`."""
     held_run_count: _builtins.int
     """Output only. The number of paused runs that a resume would release, counted up to 2,000. Only
     GetJob and PauseJob set it. The field of this name in Queue counts leased runs instead.
@@ -973,6 +976,7 @@ class Job(_message.Message):
         quiet_undone_count: _builtins.int = ...,
         hidden_undone_count: _builtins.int = ...,
         held: _builtins.bool = ...,
+        holds_triggers: _builtins.bool = ...,
         resume_time: _timestamp_pb2.Timestamp | None = ...,
         held_run_count: _builtins.int = ...,
         skipped_run_count: _builtins.int | None = ...,
@@ -995,7 +999,7 @@ class Job(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "finish_within", b"finish_within", "fixed_delay", b"fixed_delay", "hold_key", b"hold_key", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "fixed_delay", b"fixed_delay", "handler", b"handler", "has_earlier_defaults", b"has_earlier_defaults", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "hidden_undone_count", b"hidden_undone_count", "hold_key", b"hold_key", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "inferred", b"inferred", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "late_error_run", b"late_error_run", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "outdated_defaults", b"outdated_defaults", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "problems", b"problems", "queue", b"queue", "quiet_undone_count", b"quiet_undone_count", "resume_time", b"resume_time", "retired", b"retired", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "undone_count", b"undone_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "fixed_delay", b"fixed_delay", "handler", b"handler", "has_earlier_defaults", b"has_earlier_defaults", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "hidden_undone_count", b"hidden_undone_count", "hold_key", b"hold_key", "holds_triggers", b"holds_triggers", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "inferred", b"inferred", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "late_error_run", b"late_error_run", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "outdated_defaults", b"outdated_defaults", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "problems", b"problems", "queue", b"queue", "quiet_undone_count", b"quiet_undone_count", "resume_time", b"resume_time", "retired", b"retired", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "undone_count", b"undone_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__effective_latest_only: _TypeAlias = _typing.Literal["effective_latest_only"]  # noqa: Y015
     _WhichOneofArgType__effective_latest_only: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only"]  # noqa: Y015
@@ -3006,8 +3010,8 @@ class DeleteJobRequest(_message.Message):
     same ID has no further effect.
     """
     keep_archived_runs: _builtins.bool
-    """Keep the job's archived runs readable until they expire. A later call without this field erases
-    them, although the job no longer exists.
+    """Keep the job's archived runs readable until they expire. A later call with false erases them,
+    although the job no longer exists. Default: true over HTTP, and false in gRPC.
     """
     removed_by: _queue_pb2.PauseCause.ValueType
     """SYNC or PRUNE, if a deploy removes the job. A job with unfinished runs or undone work is then
@@ -3246,6 +3250,7 @@ class PauseJobRequest(_message.Message):
     NOTE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     HOLD_FIELD_NUMBER: _builtins.int
+    HOLD_TRIGGERS_FIELD_NUMBER: _builtins.int
     RESUME_TIME_FIELD_NUMBER: _builtins.int
     SILENT_FIELD_NUMBER: _builtins.int
     PAUSED_BY_FIELD_NUMBER: _builtins.int
@@ -3258,9 +3263,12 @@ class PauseJobRequest(_message.Message):
     same ID has no further effect.
     """
     hold: _builtins.bool
-    """Also keep waiting runs, timers, retries and dependent runs from starting. A trigger for now is
-    exempt. Only a resume ends a hold. The command line, the Python client and the dashboard set
-    this field by default. Default: false.
+    """Also keep waiting runs, timers, retries and dependent runs from starting. Only a resume ends a
+    hold. Default: true over HTTP, and false in gRPC, where only the schedule then stops.
+    """
+    hold_triggers: _builtins.bool
+    """With `hold`, also keep triggers for now from starting, so that nothing starts. Default: true over
+    HTTP, and false in gRPC.
     """
     silent: _builtins.bool
     """Notify no subscription of the job's problems during the pause. Those that remain after it are
@@ -3281,13 +3289,14 @@ class PauseJobRequest(_message.Message):
         note: _builtins.str = ...,
         request_id: _builtins.str = ...,
         hold: _builtins.bool = ...,
+        hold_triggers: _builtins.bool = ...,
         resume_time: _timestamp_pb2.Timestamp | None = ...,
         silent: _builtins.bool = ...,
         paused_by: _queue_pb2.PauseCause.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["resume_time", b"resume_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hold", b"hold", "name", b"name", "note", b"note", "paused_by", b"paused_by", "request_id", b"request_id", "resume_time", b"resume_time", "silent", b"silent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hold", b"hold", "hold_triggers", b"hold_triggers", "name", b"name", "note", b"note", "paused_by", b"paused_by", "request_id", b"request_id", "resume_time", b"resume_time", "silent", b"silent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3434,6 +3443,7 @@ class TriggerJobRequest(_message.Message):
     KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
     AGAIN_FIELD_NUMBER: _builtins.int
     CALLING_RUN_FIELD_NUMBER: _builtins.int
+    IGNORE_PAUSE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -3469,6 +3479,10 @@ class TriggerJobRequest(_message.Message):
     calling_run: _builtins.str
     """The full name of the run whose handler sends this trigger, at most 512 characters. If it has this
     job and key, `keep_unfinished` keeps only a newer run. Default: none.
+    """
+    ignore_pause: _builtins.bool
+    """Start this run although the job is paused. A pause of its queue or namespace still applies. Not
+    with a time, `keep_existing` or `keep_unfinished`, nor with a worker's credential. Default: false.
     """
     @_builtins.property
     def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -3508,10 +3522,11 @@ class TriggerJobRequest(_message.Message):
         keep_unfinished: _builtins.bool = ...,
         again: _builtins.bool = ...,
         calling_run: _builtins.str = ...,
+        ignore_pause: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "key", b"key", "payload_override", b"payload_override"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "env", b"env", "ignore_pause", b"ignore_pause", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -3607,6 +3622,7 @@ class TriggerJobLaterRequest(_message.Message):
     KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
     AGAIN_FIELD_NUMBER: _builtins.int
     CALLING_RUN_FIELD_NUMBER: _builtins.int
+    IGNORE_PAUSE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -3629,6 +3645,8 @@ class TriggerJobLaterRequest(_message.Message):
     """Run every part despite undone times, as in `TriggerJobRequest`."""
     calling_run: _builtins.str
     """The run that `keep_unfinished` must not keep, as in `TriggerJobRequest`."""
+    ignore_pause: _builtins.bool
+    """Always refused, because only a trigger for now can start during a pause."""
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:
         """The run is due at this time, or at once if it has passed."""
@@ -3675,10 +3693,11 @@ class TriggerJobLaterRequest(_message.Message):
         keep_unfinished: _builtins.bool = ...,
         again: _builtins.bool = ...,
         calling_run: _builtins.str = ...,
+        ignore_pause: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "ignore_pause", b"ignore_pause", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -4673,6 +4692,7 @@ class TriggerJobsRequest(_message.Message):
         KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
         AGAIN_FIELD_NUMBER: _builtins.int
         CALLING_RUN_FIELD_NUMBER: _builtins.int
+        IGNORE_PAUSE_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
         payload_override: _builtins.bytes
@@ -4697,6 +4717,8 @@ class TriggerJobsRequest(_message.Message):
         """Run every part despite undone times, as in `TriggerJobRequest`."""
         calling_run: _builtins.str
         """The run that `keep_unfinished` must not keep, as in `TriggerJobRequest`."""
+        ignore_pause: _builtins.bool
+        """Start this run although the job is paused, as in `TriggerJobRequest`."""
         @_builtins.property
         def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
             """Values for the job's parameters, as in `TriggerJobRequest`."""
@@ -4746,10 +4768,11 @@ class TriggerJobsRequest(_message.Message):
             keep_unfinished: _builtins.bool = ...,
             again: _builtins.bool = ...,
             calling_run: _builtins.str = ...,
+            ignore_pause: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "restored", b"restored", "when", b"when"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "restored", b"restored", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "ignore_pause", b"ignore_pause", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "restored", b"restored", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
         _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015

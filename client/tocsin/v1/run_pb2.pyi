@@ -572,6 +572,8 @@ class Run(_message.Message):
     REPLACED_FIELD_NUMBER: _builtins.int
     KEPT_FIELD_NUMBER: _builtins.int
     OVERTAKES_RETRY_FIELD_NUMBER: _builtins.int
+    HELD_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_PARTS_FIELD_NUMBER: _builtins.int
     KEY_CANCELLED_FIELD_NUMBER: _builtins.int
     ARCHIVED_FIELD_NUMBER: _builtins.int
     BEFORE_RESTORE_FIELD_NUMBER: _builtins.int
@@ -680,6 +682,8 @@ class Run(_message.Message):
     """Only triggers set it. The job allows overlap, and an earlier run of this key waits for a retry.
     That run may therefore execute after this one.
     """
+    held: _builtins.bool
+    """Only triggers set it. The job is paused, and this run waits for the resume."""
     key_cancelled: _builtins.bool
     """It is its key's newest run, and CancelByKey was called for that key. A retry by filter skips it."""
     archived: _builtins.bool
@@ -762,6 +766,10 @@ class Run(_message.Message):
         """For a partial run, the parts or hosts that its trigger chose. See `TriggerJobRequest.only`."""
 
     @_builtins.property
+    def left_out_parts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Only triggers set it. The parts that this run leaves out, because they were dismissed for its day."""
+
+    @_builtins.property
     def first_snooze_time(self) -> _timestamp_pb2.Timestamp:
         """When it first snoozed. Unset if it has not."""
 
@@ -822,6 +830,8 @@ class Run(_message.Message):
         replaced: _builtins.bool = ...,
         kept: _builtins.bool = ...,
         overtakes_retry: _builtins.bool = ...,
+        held: _builtins.bool = ...,
+        left_out_parts: _abc.Iterable[_builtins.str] | None = ...,
         key_cancelled: _builtins.bool = ...,
         archived: _builtins.bool = ...,
         before_restore: _builtins.bool = ...,
@@ -834,7 +844,7 @@ class Run(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "first_snooze_time", b"first_snooze_time", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "part", b"part", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "dismissals", b"dismissals", "dismissed", b"dismissed", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "first_snooze_time", b"first_snooze_time", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "key_cancelled", b"key_cancelled", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "overtakes_retry", b"overtakes_retry", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "shortened", b"shortened", "snooze_count", b"snooze_count", "snoozed", b"snoozed", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "undone", b"undone", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "dismissals", b"dismissals", "dismissed", b"dismissed", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "first_snooze_time", b"first_snooze_time", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "held", b"held", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "key_cancelled", b"key_cancelled", "left_out_parts", b"left_out_parts", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "overtakes_retry", b"overtakes_retry", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "shortened", b"shortened", "snooze_count", b"snooze_count", "snoozed", b"snoozed", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "undone", b"undone", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

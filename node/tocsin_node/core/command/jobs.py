@@ -92,6 +92,7 @@ class PauseJob(Command, frozen=True, tag=5):
     cause: Annotated[PauseCause | None, Since(8)] = None
     ends_restore: Annotated[bool, Since(9)] = False  # without `hold`, this also ends a hold
     retires: Annotated[bool, Since(13)] = False  # see rules/definitions/retiring.py
+    holds_triggers: Annotated[bool, Since(14)] = False  # with `hold`; see `Pause`
 
 
 class ResumeJob(Command, frozen=True, tag=6):
@@ -136,6 +137,7 @@ class TriggerJob(Command, frozen=True, tag=7):
     follows: Annotated[tuple[tuple[str, int], ...], Since(13)] = ()
     # With `keep_unfinished`, the run of this job whose handler sent the trigger.
     calling_run: Annotated[str, Since(13)] = ""
+    ignores_pause: Annotated[bool, Since(14)] = False  # the run may start during the current hold
 
     @property
     def may_keep(self) -> bool:

@@ -181,6 +181,8 @@ class Origin(Record, frozen=True):
     # An edit has changed the `after` or `notify` that created the run; `job reconcile` judges it.
     has_lost_source: Annotated[bool, Since(13)] = False
     position_high: Annotated[int, Since(14)] = 0  # the bits that do not fit in `position`
+    # The `hold_index` of the pause during which a person has let this run start, or 0.
+    ignored_hold_index: Annotated[int, Since(14)] = 0
 
     @property
     def input_bytes(self) -> int:
