@@ -195,6 +195,7 @@ def view(state, namespace):
                 "pause_times",
                 "withheld",
                 "last_edits",
+                "last_input_edits",
                 "undone",
                 "unlisted_until",
                 "runs_dismissed_until",

@@ -138,6 +138,7 @@ class TriggerJob(Command, frozen=True, tag=7):
     # With `keep_unfinished`, the run of this job whose handler sent the trigger.
     calling_run: Annotated[str, Since(13)] = ""
     ignores_pause: Annotated[bool, Since(14)] = False  # the run may start during the current hold
+    taken_args: Annotated[bytes, Since(14)] = b""  # as in `Origin`
 
     @property
     def may_keep(self) -> bool:

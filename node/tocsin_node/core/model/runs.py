@@ -183,6 +183,10 @@ class Origin(Record, frozen=True):
     position_high: Annotated[int, Since(14)] = 0  # the bits that do not fit in `position`
     # The `hold_index` of the pause during which a person has let this run start, or 0.
     ignored_hold_index: Annotated[int, Since(14)] = 0
+    # The trigger's arguments that now fill parameters, as a JSON object; and the job's arguments
+    # that its payload left out. Edits need both; see core/given.py.
+    taken_args: Annotated[bytes, Since(14)] = b""
+    omitted_args: Annotated[tuple[str, ...], Since(14)] = ()
 
     @property
     def input_bytes(self) -> int:
@@ -192,6 +196,7 @@ class Origin(Record, frozen=True):
         size = len(self.payload) if self.payload else 0
         if self.params or self.only or self.parts:
             size += len(self.params) + sum(map(len, self.only)) + len(self.parts)
+            size += len(self.taken_args)
         return size
 
     @property
@@ -267,6 +272,7 @@ class RunProgress(Record, frozen=True):
     misfit: Annotated[Misfit, Since(13)] = Misfit.NONE
     next_key: Annotated[str, Since(13)] = ""  # a second line in which it has a place
     deadline_from_ms: Annotated[int, Since(13)] = 0  # its start deadline counts from no earlier
+    undelayed_ms: Annotated[int, Since(14)] = 0  # its ready time before a calendar delayed it
 
     @property
     def must_stop(self) -> bool:

@@ -104,6 +104,7 @@ class FeatureState:
         "key_limits",
         "keyed",
         "last_edits",
+        "last_input_edits",
         "last_runs",
         "limits",
         "lines",
@@ -226,6 +227,8 @@ class FeatureState:
         self.witnesses: dict[str, tuple[tuple[EventKind, str], ...]] = {}
         # By job, the version and time of the last change to its definition.
         self.last_edits: dict[str, tuple[int, int]] = {}
+        # By job, when its handler, arguments or parameters last changed; see refused_input.py.
+        self.last_input_edits: dict[str, int] = {}
         self.alerts = Alerts(jobs)
         self.deadlines: dict[str, FinishDeadline] = {}  # `finish_within` deadlines, by run or job
         # The cluster's alarms by kind. They are kept only while a subscription watches alarms.

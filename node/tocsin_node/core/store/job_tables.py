@@ -58,4 +58,5 @@ JOB_TABLES = (
         tuple[str, tuple[WriteOff, ...]],
         size=lambda row: sum(len(each.note) + 100 * (1 + len(each.runs)) for each in row[1]),
     ),
+    JobTable("last_input_edits", tuple[str, int]),
 )
