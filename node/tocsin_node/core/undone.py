@@ -18,6 +18,7 @@ from tocsin_node.core.model import (
     LISTING,
     CalendarSpec,
     Cause,
+    DayRule,
     JobSpec,
     Overlap,
     Param,
@@ -113,6 +114,8 @@ class Entry(Record, frozen=True):
     # Its run was never created, so the entry has all its input; see planning/missed_followers.py.
     is_missed_follower: Annotated[bool, Since(13)] = False
     position_high: Annotated[int, Since(14)] = 0  # of `place`, as in `Origin`
+    # Set if the days of its times do not follow from its job's definition; see store/kept_days.py.
+    day_rule: Annotated[DayRule | None, Since(14)] = None
 
     @property
     def is_triggered(self) -> bool:

@@ -10,6 +10,7 @@ from tocsin_node.core.model.base import Record
 from tocsin_node.core.model.features import (
     CHILD_MARK,
     Child,
+    DayRule,
     Disposal,
     Ending,
     Event,
@@ -187,6 +188,9 @@ class Origin(Record, frozen=True):
     # that its payload left out. Edits need both; see core/given.py.
     taken_args: Annotated[bytes, Since(14)] = b""
     omitted_args: Annotated[tuple[str, ...], Since(14)] = ()
+    # Set if the run's day does not follow from its definition; see store/kept_days.py.
+    day_rule: Annotated[DayRule | None, Since(14)] = None
+    day_start_ms: Annotated[int, Since(14)] = 0  # as in its `Decision`
 
     @property
     def input_bytes(self) -> int:
@@ -273,6 +277,8 @@ class RunProgress(Record, frozen=True):
     next_key: Annotated[str, Since(13)] = ""  # a second line in which it has a place
     deadline_from_ms: Annotated[int, Since(13)] = 0  # its start deadline counts from no earlier
     undelayed_ms: Annotated[int, Since(14)] = 0  # its ready time before a calendar delayed it
+    # Its handler did the work of only its own time; see rules/pipelines/merged_periods.py.
+    ignores_period: Annotated[bool, Since(14)] = False
 
     @property
     def must_stop(self) -> bool:

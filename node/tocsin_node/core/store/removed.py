@@ -5,7 +5,7 @@ from itertools import chain
 from typing import Annotated
 
 from tocsin_node.core.compat import Since
-from tocsin_node.core.model import Record, namespace_of
+from tocsin_node.core.model import JobSpec, Record, namespace_of
 
 REMOVED_MAX = 100_000
 
@@ -35,6 +35,10 @@ class Removed(Record, frozen=True):
     run_count: Annotated[int, Since(13)] = 0
     mark_time_ms: Annotated[int, Since(13)] = 0
     anchor_time_ms: Annotated[int, Since(13)] = 0
+    # For a dated job, the settings that gave its times their days; see service/jobs/moved_days.py.
+    dated: Annotated[JobSpec | None, Since(14)] = None
+    # Its days are decided from here on. That precedes its creation if it had been deleted before.
+    dated_since_ms: Annotated[int, Since(14)] = 0
 
 
 class RemovedJobs:
