@@ -279,6 +279,8 @@ class RunProgress(Record, frozen=True):
     undelayed_ms: Annotated[int, Since(14)] = 0  # its ready time before a calendar delayed it
     # Its handler did the work of only its own time; see rules/pipelines/merged_periods.py.
     ignores_period: Annotated[bool, Since(14)] = False
+    # It is older than `run_retention`, but was listed then; see rules/resources/erasure.py.
+    outlives_retention: Annotated[bool, Since(14)] = False
 
     @property
     def must_stop(self) -> bool:
