@@ -52,6 +52,42 @@ def test_a_replacement_changes_time_input_and_definition_and_starts_no_dependant
     assert m.done(timer(m, b"new", keep_existing=True)) == run
 
 
+@pytest.mark.parametrize("keep_existing", [False, True])
+def test_a_late_timer_and_the_next_timer_of_its_key_both_run(m, keep_existing):
+    late = m.done(timer(m, b"january", delay_ms=1_000))
+    m.now_ms += 1_000
+    new = m.done(timer(m, b"february", at_time_ms=T0 + DAY_MS, keep_existing=keep_existing))
+    assert [run.payload for run in m.runs()] == [b"january", b"february"]
+    assert keyed.newest(m.state, NAME, "k") == new
+    m.succeed(late.name, m.grant(late.name))
+    assert m.done(timer(m, b"moved", delay_ms=5_000)).name == new.name
+
+
+def test_cancelling_a_key_cancels_its_late_timer_too(m):
+    late = m.done(timer(m, delay_ms=1_000))
+    m.now_ms += 1_000
+    new = m.done(timer(m, delay_ms=1_000))
+    assert m.done(cancel(m)).names == (new.name, late.name)
+
+
+@pytest.mark.parametrize(
+    ("overlap", "first_delay_ms", "second_delay_ms"),
+    [
+        (Overlap.ALLOW, 1_001, 1_000),
+        (Overlap.PER_KEY, 1_000, 1_000),
+        (Overlap.ALLOW, 0, 1_000),
+        (Overlap.ALLOW, 1_000, 0),
+    ],
+    ids=["not due", "per_key", "the first is for now", "the second is for now"],
+)
+def test_any_other_waiting_run_is_replaced(m, overlap, first_delay_ms, second_delay_ms):
+    edit(m, overlap=overlap)
+    first = m.done(timer(m, b"old", delay_ms=first_delay_ms))
+    m.now_ms += 1_000
+    m.done(timer(m, b"new", delay_ms=second_delay_ms))
+    assert [(run.name, run.payload) for run in m.runs()] == [(first.name, b"new")]
+
+
 def test_a_replacement_works_at_the_pending_limit_and_a_refusal_keeps_the_timer(m):
     m.limits(pending_runs=1)
     m.done(c.SetByteLimits(ByteLimits(payloads=10)))
@@ -172,18 +208,27 @@ def restore_cluster(m, after_ms=60_000):
     m.now_ms += 1
 
 
-@pytest.mark.parametrize("delay_ms", [1_000, DAY_MS])
-def test_a_trigger_after_a_restore_ends_the_restored_timer_and_gets_its_own_run(m, delay_ms):
+@pytest.mark.parametrize(("delay_ms", "new_delay_ms"), [(1_000, 0), (DAY_MS, 1_000)])
+def test_a_trigger_after_a_restore_ends_the_restored_timer_and_gets_its_own_run(
+    m, delay_ms, new_delay_ms
+):
     m.create("default/next", every_s=0, after=(After(NAME, Condition.ANY),))
     m.limits(pending_runs=1)
     old = m.done(timer(m, b"old", delay_ms=delay_ms))
     restore_cluster(m)
-    new = m.done(timer(m, b"new", delay_ms=1_000))
+    new = m.done(timer(m, b"new", delay_ms=new_delay_ms))
     assert new.name != old.name
     found = [(run.payload, run.state, run.origin.is_superseded) for run in m.runs()]
     assert found == [(b"old", RunState.CANCELLED, True), (b"new", RunState.PENDING, False)]
     assert m.runs("default/next") == []
     assert m.done(timer(m, b"newer")).name == new.name
+
+
+def test_a_timer_that_came_due_before_a_restore_outlasts_the_next_timer(m):
+    m.done(timer(m, b"due", delay_ms=1_000))
+    restore_cluster(m)
+    m.done(timer(m, b"next", delay_ms=DAY_MS))
+    assert [run.state for run in m.runs()] == [RunState.PENDING] * 2
 
 
 def test_keep_existing_does_not_rely_on_a_timer_that_the_lost_cluster_may_have_run(m):

@@ -18,7 +18,7 @@ def test_keys_behave_like_a_dictionary(seed):
 
 @pytest.mark.slow
 def test_the_histories_reach_every_fate_of_a_timer():
-    unseen = {"replaced", "superseded", "cancelled", "evicted"}
+    unseen = {"replaced", "late", "superseded", "cancelled", "evicted"}
     for seed in range(20):
         if unseen:
             unseen -= set(+simulation.play(seed, script=with_timers).timer_counts)

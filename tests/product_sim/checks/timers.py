@@ -4,10 +4,12 @@ A run's `request` is its last setting. `Executions` checks that the handler gets
 early and not after a cancellation, and `Progress` that the run ends.
 """
 
+import math
 from collections import Counter
 
 from tests.product_sim.checks.check import Check
 from tests.product_sim.checks.repairs import verbs_for
+from tocsin_node.core import schemas
 
 
 def cancels(request, run):
@@ -21,6 +23,7 @@ class Timers(Check):
         super().__init__(sim)
         self._newest = {}  # by job and key
         self._replaceable = {}  # the same, until the run is assigned or ends
+        self._due_ms = {}  # by run: when it is due, or infinity if it was triggered for now
         self._effects = {}  # by trigger: its run's name, and whether it replaced that run
         self._allowed = {}  # by open request: the answers that were true at some time during it
         self._doomed = {}  # by open cancellation: the runs that it has yet to cancel
@@ -44,11 +47,25 @@ class Timers(Check):
 
     def entry_applied(self):
         self._hidden = set(filter(self.sim.is_hidden, self._replaceable.values()))
+        for run in self._replaceable.values():
+            self._note_due_time(run)
+
+    def _note_due_time(self, run):
+        self._due_ms[run] = run.shown.due_time_ms if run.shown.origin.is_deferred else math.inf
+
+    def _is_late(self, old, request):
+        """Whether a due timer stays beside the timer that a request sets."""
+        if self.history.schema < schemas.KEEPS_LATE_TIMERS or not request.delay:
+            return False
+        is_due = self._due_ms[old] <= self.history.time_ms
+        return is_due and old.life.definition.overlap_policy != "PER_KEY"
 
     def created(self, run):
         if place := _place(run):
             old = self._replaceable.get(place)
-            if old and not self.sim.is_earlier(old):
+            if old and self._is_late(old, run.request):
+                self._counts["late"] += 1
+            elif old and not self.sim.is_earlier(old):
                 # access.md: a hidden run is cancelled, so that the new input is not hidden too.
                 was_hidden = old in self._hidden or self.sim.is_hidden(old)
                 assert was_hidden, f"{run} did not replace the waiting run"
@@ -61,6 +78,7 @@ class Timers(Check):
         request = run.request
         assert self._replaceable.get(_place(run)) is run, f"{run} was not replaceable"
         assert not request.keep_existing, f"{run} was not kept"
+        assert not self._is_late(run, request), f"{run} was replaced although it was only late"
         set_ms = run.shown.due_time_ms - (request.delay or 0) * 1_000
         # After a restart, a delay counts from the time to which cluster time is about to step.
         last_ms = self.history.time_ms if self.sim.is_calm else self.history.now_ms
@@ -140,6 +158,7 @@ class Timers(Check):
     def _took_effect(self, run, *, is_replaced):
         assert run.request not in self._effects, f"the trigger of {run} took effect twice"
         self._effects[run.request] = run.name, is_replaced
+        self._note_due_time(run)
         self._note_answers()
 
     def _note_answers(self):
