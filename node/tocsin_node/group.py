@@ -16,6 +16,7 @@ from tocsin_node.leader.bulk import BulkOperations
 from tocsin_node.leader.byte_limits import ByteLimitKeeper
 from tocsin_node.leader.clock_keeper import ClockKeeper
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.erasures import Erasures
 from tocsin_node.leader.held_retries import HeldRetries
 from tocsin_node.leader.hosts import Hosts
 from tocsin_node.leader.incidents import Incidents
@@ -134,6 +135,7 @@ class RaftGroup:
                 self.leases,
                 *map(self.outside_safe_mode, own_work),
                 ByteLimitKeeper(self.replica),
+                Erasures(self.replica),
                 self.zones,
                 self.outside_safe_mode(
                     SelfCheck(self.replica, self.leases, self.dispatcher, ticker)

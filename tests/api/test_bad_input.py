@@ -56,7 +56,7 @@ OWN = (
     commands.Fire, commands.Lapse, commands.Grant, commands.Expire, commands.Release,
     commands.LeaseUsed, commands.RaiseAlert, commands.CancelDeleted, commands.ReplanJob,
     commands.AdvanceWide, commands.EndWide, commands.SettleJob, commands.SetZones,
-    commands.RenewChain, commands.SetAside, commands.FollowEdit,
+    commands.RenewChain, commands.SetAside, commands.FollowEdit, commands.EraseUnlisted,
     commands.SetByteLimits, commands.RaiseOverdue, commands.ReportAlarms,
     commands.SendWithheld, commands.ReportProblems,
     commands.SwitchTimeouts,

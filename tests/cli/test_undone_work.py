@@ -10,6 +10,7 @@ from tests.cli.test_repair import tocsin  # noqa: F401
 from tests.support.problems import undone_counts
 from tocsin import After, Job, Param, RetryPolicy, Trigger
 from tocsin.errors import InvalidArgument, NotFound
+from tocsin_node.core.rules.resources import eviction
 
 # ruff: noqa: F811
 
@@ -107,11 +108,12 @@ def test_a_repeated_repair_says_so(tocsin):
     assert [each.repeated for each in repairs] == [False, True]
 
 
-def test_dropped_runs_are_reported_until_they_are_dismissed(tocsin):
+def test_dropped_runs_are_reported_until_they_are_dismissed(tocsin, monkeypatch):
     client = tocsin.client
+    monkeypatch.setattr(eviction, "_extra_bytes_max", lambda state: 0)
     for name, keep_runs in ("mail", 2), ("sms", 0):
         client.create_job(Job(name=name, handler="step", retry_policy=ONCE, keep_runs=keep_runs))
-        client.trigger_many([name] * 5)
+        client.trigger_many([Trigger(name, payload=b"{}")] * 5)
     tocsin.advance("1m")
     assert "3 failed triggered runs" in tocsin("job get mail").stdout
     assert "3 failed triggered runs" in tocsin("run retry --filter state=FAILED --dry-run").stderr

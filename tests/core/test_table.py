@@ -193,6 +193,7 @@ UseSchema                          | =               | =                     | =
 ReportAlarms                       | again | again | again | again | again | again | again | again
 ReportIncident                     | again | again | again | again | again | again | again | again
 ReportProblems                     | again | again | again | again | again | again | again | again
+EraseUnlisted                      | =               | =                     | =                     | =                     | =                     | =             | =             | =
 SetByteLimits                      | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation                   | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation, of a restore     | =               | =                     | RETRY_WAIT            | CANCELLED             | =                     | =             | =             | =
@@ -627,6 +628,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
         IncidentStep.END, "default/ops", 1, Incident("1", "held", "", "", "", ("a/b",), 1, 1, 0), ()
     ),
     "ReportProblems": lambda m: c.ReportProblems("default/ops", 1),
+    "EraseUnlisted": lambda m: c.EraseUnlisted(NAME, (FIRST,)),
     "SetByteLimits": lambda m: c.SetByteLimits(ByteLimits(2**20, 2**20, 2**20)),
     "BeginIncarnation": lambda m: c.BeginIncarnation("", "i1", False),
     "BeginIncarnation, of a restore": lambda m: c.BeginIncarnation("", "i1", True),

@@ -108,16 +108,16 @@ async def test_a_plan_warns_of_a_follower_of_any_end_and_refuses_other_parts(b, 
 
 
 @pytest.mark.parametrize("when", [{"schedules": YEARLY}, {"after": ["load"]}])
-async def test_a_repair_repeats_no_part_once_the_list_is_erased(b, when):
+async def test_a_repair_runs_only_the_failed_part_once_the_list_is_erased(b, when):
     await b.job("load", schedules=YEARLY)
     await b.job("bill", parts=LISTED, **when)
     b.broken = {"c"}
     await b.advance("40d")
     await b.job("other")  # Only a log entry erases.
     assert (await b.cluster.runs("bill"))[0].erased
-    plan = await b.repair("bill")
-    assert (plan.run_count, "erased" in plan.steps[0].reason) == (0, True)
-    assert await b.advance() == []
+    b.broken = set()
+    assert (await b.repair("bill")).run_count == 1
+    assert await b.advance() == ["c"]
 
 
 async def test_tolerance_never_excuses_the_listing(b):

@@ -110,6 +110,7 @@ def _indexes(state):
     return derived(state) | {
         "leases": (state.leases, state.strays, held_in(state)),
         "extras": (extras.aged, extras.undone, extras.cancelled, extras.bytes.total),
+        "outlived": extras.outlived,
         "finished lists": state.usage.finished_lists.total,
         "failed runs": {
             job: (ends.by_run, list(ends.failed.times), ends.listed.names, ends.superseded)

@@ -1543,6 +1543,7 @@ class SetupWarning(_message.Message):
     `ignored_shebang`, `unusable_shebang`, `bash_syntax`, `only_comments` or `own_location`: a script
     does not run as it would in a terminal.
     `outdated_defaults`: see `Job.outdated_defaults`.
+    `past_retention`: undone work keeps its data, although it is older than `limits.run_retention`.
     `single_host`: see `GetJobResponse.single_host`. Later releases may add kinds.
     """
     subject: _builtins.str

@@ -362,7 +362,7 @@ class LimitsConfig(Section):
         default=30 * DAY_MS,
         alias="run_retention",
         description="History: how long finished runs stay in memory. A job's newest, and those "
-        "within its `keep_runs`, then lose only their input and output.",
+        "within its `keep_runs`, then lose only their input and output. Undone work stays whole.",
     )
     finished_runs: Count = Field(
         default=1_000_000, description="History: finished runs kept in the cluster."

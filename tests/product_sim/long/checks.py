@@ -71,9 +71,7 @@ class NothingLost(Check):
         """history.md: a failed triggered run is kept while the cluster has room."""
         history, name = self.history, run.life.name
         if run.state == "FAILED" and str(run.shown.cause) == "TRIGGER" and name in history.jobs:
-            is_old = history.now_ms - run.shown.end_time_ms >= memory.RUNS_MS
-            is_limited = self.sim.jobs[name].keep_runs or self.sim.limits["finished_runs"] < 1_000
-            assert is_old or is_limited, f"{run} can no longer be retried"
+            assert self.sim.limits["finished_runs"] < 1_000, f"{run} can no longer be retried"
 
     def reviewed(self):
         for life in self.history.jobs.values():

@@ -7,7 +7,6 @@ from functools import partial
 import pytest
 
 from tests.product_sim.undone import advice, jobs
-from tests.product_sim.undone.listed import NAMES_KEPT
 from tests.product_sim.undone.model import LISTING
 from tests.scheduler_sim import faults
 from tocsin.errors import FailedPrecondition
@@ -253,9 +252,7 @@ def dismiss_run(sim, job):
 
 def dismiss_part(sim, job):
     parts = {part for row in sim.rows_of(job) for part in row.parts} - {LISTING}
-    # An idle cluster erases expired names only at its next write, which would be this dismissal.
-    ages = (sim.now() - row.since_time for row in sim.rows_of(job) if row.parts)
-    if parts and all(age < NAMES_KEPT for age in ages):
+    if parts:
         part = sim.rng.choice(sorted(parts))
         sim.model.part_dismissed(job.spec.name, part, sim.rows_of(job))
         rows = [row for row in sim.rows_of(job) if part in row.parts and not row.before_upgrade]

@@ -8,7 +8,6 @@ from collections import defaultdict
 from datetime import timedelta
 
 from tests.product_sim.undone.jobs import RENAMED
-from tests.product_sim.undone.listed import NAMES_KEPT, may_lack_names
 from tests.product_sim.undone.model import LISTING, RESULTS_KEPT
 
 HOUR_MS = 3_600_000
@@ -181,16 +180,12 @@ def _needs_a_person(sim, job, work):
         return True
     if sim.model.may_lack_result(job, work) and (job.spec.needs or not work.calls):
         return True  # Its input may be unknown.
-    if work.time is None and _may_lose_input(sim, job, work) and sim.is_evicted(work.run):
-        return True
-    return may_lack_names(work, sim.now())
+    return work.time is None and _may_lose_input(sim, job) and sim.is_evicted(work.run)
 
 
-def _may_lose_input(sim, job, work):
-    """undone.md: only `keep_runs`, retention, a deletion or a full cluster evict a listed run."""
-    is_full = sim.limits["finished_runs"] < 1_000
-    has_expired = sim.now() - work.entry.since > NAMES_KEPT or may_lack_names(work, sim.now())
-    return bool(job.spec.keep_runs or job.returned_at or is_full or has_expired)
+def _may_lose_input(sim, job):
+    """guarantees.md: only a deletion or a full cluster evicts a listed run."""
+    return bool(job.returned_at) or sim.limits["finished_runs"] < 1_000
 
 
 def _has_lost_result(job, time):

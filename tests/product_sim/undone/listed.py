@@ -5,7 +5,6 @@ from datetime import timedelta
 from tests.product_sim.undone.model import LISTING, SHORTEST_ALLOWANCE
 
 LONGEST_ALLOWANCE = timedelta(hours=4, minutes=5)  # for a handler that otherwise takes no time
-NAMES_KEPT = timedelta(days=30)  # `limits.run_retention`
 COUNTS = ("older", "dropped")  # the kinds of row that stand for entries beyond a bound
 
 
@@ -32,11 +31,6 @@ def described(row):
 
 def _is_left(work):
     return bool(work.calls) and not (work.is_done or work.is_written_off)
-
-
-def may_lack_names(work, now):
-    """Whether an entry is so old that the names of its parts may have been erased."""
-    return any(now - call.start > NAMES_KEPT for call in work.calls.values())
 
 
 class _Comparison:
@@ -140,9 +134,8 @@ class _Comparison:
     def _compare_parts(self, work, row):
         expected = work.unfinished - {"", LISTING}
         named = {*row.parts} - {LISTING}
-        has_expired = not named and may_lack_names(work, self._now)
         has_no_success = not work.finished - {LISTING}  # The whole run is then undone.
-        if named != expected and not (has_expired or (has_no_success and not named)):
+        if named != expected and not (has_no_success and not named):
             yield f"{work} lacks the parts {sorted(expected)}, but has {described(row)}"
 
     def _missing(self, work):

@@ -14,6 +14,7 @@ _CHECKS = {
     "short_lease": "leases",
     "outdated_defaults": "defaults",
     "single_host": "redundancy",
+    "past_retention": "retention",
 }
 
 

@@ -92,6 +92,7 @@ from tocsin_node.core.command.runs import (
     DismissFailures,
     DismissRuns,
     EndChildren,
+    EraseUnlisted,
     Expire,
     FailUnmet,
     FollowEdit,

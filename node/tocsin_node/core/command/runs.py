@@ -199,6 +199,15 @@ class ReconcileRuns(Command, frozen=True, tag=248):
     followers: Annotated[tuple[Entry, ...], Since(13)] = ()
 
 
+class EraseUnlisted(Command, frozen=True, tag=257):
+    """Erases a job's work that is older than `run_retention`, and is no longer listed as undone."""
+
+    schema: ClassVar[int] = 14
+
+    name: str  # the job, which may be deleted
+    runs: tuple[str, ...] = ()
+
+
 class FollowEdit(Command, frozen=True, tag=252):
     """Decides one batch of a job's stale runs; see rules/by_request/following.py."""
 

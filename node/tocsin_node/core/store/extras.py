@@ -2,7 +2,8 @@
 
 An undone run is a triggered run whose work can be retried, and for which its job's history has no
 room. It is in `RunIndex.runs`, but not in `RunIndex.failed`, in `RunIndex.done` or on a shelf. An
-aged run has outlived `run_retention`, and stays in all those indexes.
+aged run has outlived `run_retention`, has lost its data, and stays in all those indexes. A listed
+run becomes an undone run at that age instead, and stays whole (rules/resources/erasure.py).
 
 Extra runs must not cause a write to be refused. Their inputs, checkpoints and past job versions
 are therefore taken out of `Usage`, and counted here against a limit of their own. A run that holds
@@ -35,6 +36,7 @@ class Extras:
         aged: by job, how many aged runs it has. They are the first of its finished runs.
         undone: by job, its failed undone runs in order of their end, each with its end index.
         cancelled: likewise, its cancelled undone runs.
+        outlived: by job, its undone runs that have `outlives_retention`, in no defined order.
         counts: the number of undone runs.
         bytes: the size of what extra runs keep in memory, without their outputs.
     """
@@ -49,6 +51,7 @@ class Extras:
         "bytes",
         "cancelled",
         "counts",
+        "outlived",
         "undone",
     )
 
@@ -56,6 +59,7 @@ class Extras:
         self.aged = Counter[str]()
         self.undone: dict[str, OrderedDict[str, int]] = {}
         self.cancelled: dict[str, OrderedDict[str, int]] = {}
+        self.outlived: dict[str, set[str]] = {}
         self.counts, self.bytes = Tally(), Tally()
         self._usage, self._versions = usage, versions
         self._holders: dict[str, set[str]] = {}  # by job, its undone runs that hold their keys
@@ -86,7 +90,12 @@ class Extras:
     def _table_for(self, run: Run) -> dict[str, OrderedDict[str, int]]:
         return self.undone if run.stage.state is RunState.FAILED else self.cancelled
 
+    def add_outlived(self, run: Run) -> None:
+        self.outlived.setdefault(run.job, set()).add(run.name)
+
     def add(self, run: Run) -> None:
+        if run.stage.outlives_retention:
+            self.add_outlived(run)
         if run.stage.extra is Extra.UNDONE:
             ends = self._table_for(run).setdefault(run.job, OrderedDict())
             if run.stage.holds_key:
@@ -103,6 +112,10 @@ class Extras:
             self._take_version(key, len(past.spec.payload))
 
     def remove(self, run: Run) -> None:
+        if run.stage.outlives_retention:
+            self.outlived[run.job].remove(run.name)
+            if not self.outlived[run.job]:
+                del self.outlived[run.job]
         if run.stage.extra is Extra.UNDONE:
             table = self._table_for(run)
             del table[run.job][run.name]

@@ -175,8 +175,25 @@ def leave_history(state: State, name: str) -> None:
     run = state.runs[name]
     if run.stage.state is _SUCCEEDED or not _outlives_history(state, run):
         retire_run(state, name)
-        return
-    own = state.run_indexes[run.job]
+    else:
+        _keep_as_undone(state, run)
+
+
+def keep_past_retention(state: State, run: Run) -> None:
+    """Keeps a listed run whole, and hides it from the age limit."""
+    if run.stage.extra:
+        state.run_drops_left -= 1
+    else:
+        _keep_as_undone(state, run)
+    run = state.runs[run.name]
+    run = replace(run, stage=replace(run.stage, outlives_retention=True))
+    put_quietly(state, run)
+    state.finished.age(run.name, run.stage.end_index)
+    state.extras.add_outlived(run)
+
+
+def _keep_as_undone(state: State, run: Run) -> None:
+    name, own = run.name, state.run_indexes[run.job]
     if run.stage.state is _FAILED:
         own.failed = without(own.failed, name)
     else:
@@ -197,7 +214,7 @@ def _outlives_history(state: State, run: Run) -> bool:
     if run.stage.holds_key:
         return True
     if state.jobs[run.job].template.keep_runs:
-        return False
+        return _passes_keep_runs(state, run)
     if is_undone(run):
         return True
     # A policy has cancelled it, or it entered the list before schema 13.
@@ -205,6 +222,26 @@ def _outlives_history(state: State, run: Run) -> bool:
     if record is None or state.schema < schemas.KEEPS_LISTED_RUNS or not run.origin.is_triggered:
         return False
     return any(entry.run == run.name for entry in record.entries)
+
+
+def _passes_keep_runs(state: State, run: Run) -> bool:
+    return state.schema >= schemas.RETAINS_LISTED_WORK and has_row(state, run)
+
+
+def has_row(state: State, run: Run) -> bool:
+    """Whether a finished run is triggered work on the list, so that a repair needs its input."""
+    if run.stage.state is _SUCCEEDED or run.origin.child or not run.origin.is_triggered:
+        return False
+    if (job := state.job(run.job)) is None:
+        return False
+    ends = state.failed_runs.jobs.get(job.name)
+    if ends is not None and run.name in ends.by_run:
+        return ends.by_run[run.name] >= state.runs_dismissed_until_ms(job.name)
+    record = state.undone.get(job.name)
+    if record is None or run.stage.disposal is Disposal.DISMISS:
+        return False
+    own = (entry for entry in record.entries if entry.run == run.name)
+    return any(not entry.is_hidden_by(job.template) for entry in own)
 
 
 def put_extra(state: State, run: Run) -> None:
@@ -230,7 +267,8 @@ def put_quietly(state: State, run: Run) -> None:
 
 def _enter_extra(state: State, run: Run) -> None:
     state.extras.add(run)
-    if run.stage.extra is not Extra.UNDONE or run.stage.holds_key:
+    stage = run.stage
+    if stage.extra is not Extra.UNDONE or stage.holds_key or stage.outlives_retention:
         state.finished.age(run.name, run.stage.end_index)
     if run.name in state.families.children:
         state.families.orphans[run.name] = None  # A retry needs only the parent.
@@ -261,7 +299,10 @@ def retain(state: State, own: RunIndex) -> None:
             if kept_count + len(own.failed) + bool(own.done) <= most:
                 most -= kept_count
                 break
-            retire_run(state, next(state.extras.evictable(own.name)))
+            oldest = next(state.extras.evictable(own.name))
+            if _passes_keep_runs(state, state.runs[oldest]):
+                break  # The runs behind it wait too, because a search would have no bound.
+            retire_run(state, oldest)
     elif own.name in state.extras.aged:
         while (aged := oldest_aged(state, own)) and state.run_drops_left > 0:
             retire_run(state, aged)

@@ -24,6 +24,7 @@ from tocsin_node.service.warnings import (
     shebangs,
     short_leases,
     single_host,
+    unerased,
     unheard,
 )
 from tocsin_node.service.warnings.central_paging import CentralPaging
@@ -36,6 +37,7 @@ KINDS = (
     *shebangs.KINDS,
     outdated_defaults.KIND,
     single_host.KIND,
+    unerased.KIND,
 )
 
 _Found = AsyncIterator[tuple[str, Risk]]
@@ -107,6 +109,9 @@ class Warnings(ServiceBase):
                 outdated_defaults.find(state, scope.batches(), pace), outdated_defaults.risk
             ),
             (single_host.KIND,): lambda: hosts.find(scope.batches(), pace),
+            (unerased.KIND,): lambda: in_namespace(
+                unerased.find(state, self._replica.clock.now_ms(), scope, pace), unerased.risk
+            ),
         }
         if not self.central_paging.is_on():  # Central paging watches every job.
             checks[unheard.KINDS] = lambda: unheard.find(state, scan, scope, pace)

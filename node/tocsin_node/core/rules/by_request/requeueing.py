@@ -78,6 +78,7 @@ def anew(state: State, run: Run) -> Run:
         end_time_ms=None,
         end_index=0,
         extra=Extra.NO,
+        outlives_retention=False,
         disposal=Disposal.USUAL,
         due_since_ms=state.time_ms if state.schema >= schemas.OUTCOME_CLOCKS else 0,
         hand_retry_count=run.hand_retry_count + 1,

@@ -4,7 +4,8 @@ From schema 6, eviction takes from the namespace that uses the most. Within that
 runs and each job's newest run are evicted last. The work per log entry is bounded, and later
 entries continue it.
 
-From schema 8, some runs become extra runs instead of being evicted; see store/extras.py.
+From schema 8, some runs become extra runs instead of being evicted; see store/extras.py. From
+schema 14, the age limit spares listed work; see erasure.py.
 """
 
 from collections.abc import Callable, Iterator
@@ -15,11 +16,13 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Extra, KeyState, Run, RunProgress, RunState
+from tocsin_node.core.rules.resources import erasure
 from tocsin_node.core.rules.undone_work import undone_jobs
 from tocsin_node.core.store import used_keys
 from tocsin_node.core.store.extras import is_undone
 from tocsin_node.core.store.runs import (
     count_dropped,
+    keep_past_retention,
     leave_history,
     oldest_aged,
     put_extra,
@@ -134,6 +137,8 @@ def _evict_oldest(state: State, goes: Callable[[int], bool]) -> None:
                 return
             if run.stage.holds_key:
                 leave_history(state, run.name)
+            elif erasure.is_spared(state, run):
+                keep_past_retention(state, run)
             elif state.schema >= schemas.EXTRA_RUNS and _outlives_age_limit(state, run):
                 _erase(state, run)
             else:

@@ -81,13 +81,17 @@ def erase(state: State, name: str) -> None:
 
 
 def expire(state: State, bytes_max: int) -> None:
-    """Erases part names and keys that are too old or too large, and long deleted jobs' entries."""
+    """Erases part names and keys that are too large, and long deleted jobs' entries.
+
+    Earlier schemas also erase them by age, which resources/erasure.py now does for unlisted work.
+    """
     table = state.undone
     oldest_ms = state.time_ms - state.limits.run_retention_ms
+    erases_by_age = state.schema < schemas.RETAINS_LISTED_WORK
     for _ in range(EXPIRED_MAX):
         if job := _long_deleted(state):
             _forget_deleted(state, job)
-        elif job := table.named.before(oldest_ms):
+        elif erases_by_age and (job := table.named.before(oldest_ms)):
             _erase_names(state, job, oldest_ms - 1)
         elif table.name_bytes.total > bytes_max:
             job = table.name_bytes.largest_job()
