@@ -124,6 +124,20 @@ async def test_a_run_that_is_stuck_for_want_of_a_worker_is_listed_once_without_a
     assert "Stuck: it has waited for too long" in text(page)
 
 
+async def test_the_undone_tile_counts_the_jobs_on_the_list_below_it(site):
+    async def tile():
+        return re.search(r'id="count-undone".*?<b>(.*?)</b>', await site.page("/"))[1]
+
+    await site.create("train", queue="gpu", schedules=[Cron("0 1 * * *")])
+    await site.create("ingest", **ONCE)
+    assert await tile() == "0"
+    await site.cluster.advance("2h")
+    assert await tile() == "1"
+    await site.client.trigger("ingest")
+    await site.cluster.advance(1)
+    assert await tile() == "2"
+
+
 async def test_a_short_error_is_not_repeated_below_its_banner(site):
     def refuse(ctx):
         raise Permanent("can't <pay>")

@@ -42,6 +42,7 @@ async def overview(view: View) -> Response:
         "overview",
         summary=summary,
         found=found,
+        job_counts=_job_counts(found, listing),
         placed=problems.place(problems.by_queue(groups, served), listing),
         late_jobs=[
             late for late in summary.late_jobs if not _is_explained(late.run, groups, unserved)
@@ -52,6 +53,23 @@ async def overview(view: View) -> Response:
         unwatched=unwatched,
         listing=listing,
     )
+
+
+def _job_counts(found: job_pb2.ListProblemsResponse, listing: undone.Listing) -> dict[str, str]:
+    """The text of each kind's tile. That of undone work must agree with the list below it.
+
+    The scan of problems can be older than the list, and counts a stuck run's job only as blocked.
+    """
+    counts = {kind: found.job_counts.get(kind, 0) for kind in ("undone", "blocked", "overdue")}
+    texts = {
+        kind: f"{count:,}" if found.scan_time.seconds else "?" for kind, count in counts.items()
+    }
+    listed_count = len(listing.loud.jobs)
+    if listing.loud.is_paged:
+        texts["undone"] = f"{max(listed_count, counts['undone']):,}+"
+    elif not listing.problem:
+        texts["undone"] = f"{listed_count:,}"
+    return texts
 
 
 def _is_idle_queue(problem: job_pb2.Problem, served: Collection[str]) -> bool:
