@@ -171,7 +171,7 @@ def _erase(state: State, run: Run) -> None:
         origin = replace(origin, key="", key_state=KeyState.NEWEST)
     if has_input:
         origin = replace(origin, payload=None, params=b"", default_args=(), digest=b"", parts="")
-        origin = replace(origin, own_env=())
+        origin = replace(origin, own_env=(), taken_args=b"", omitted_args=())
         if is_undone(run):
             count_dropped(state, run)
     extra = Extra.AGED_INPUT if has_input else Extra.AGED
