@@ -51,6 +51,7 @@ class Kind(enum.StrEnum):
     # The reader computes rows of these kinds. No entry has them.
     STUCK = "stuck"
     RETRYING = "retrying"
+    FAILING = "failing"  # the failed parts of a run whose other parts have yet to end
     DROPPED = "dropped"
     RETRIED = "retried"
     HELD = "held"  # a waiting run that cannot take its job's definition

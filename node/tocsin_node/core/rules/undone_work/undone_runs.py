@@ -296,6 +296,22 @@ def add_stuck(state: State, run: Run) -> None:
         put_quietly(state, changed(whole, disposal=Disposal.USUAL))
 
 
+def add_failed_part(state: State, child: Run) -> None:
+    """Keeps a running parent on the list while a repair retries its failed part."""
+    parent = children.awaiting(state, child)
+    if parent is None or run_entries.find(state, parent) is not None:
+        return
+    if _is_only_counted(state, parent):
+        put_quietly(state, changed(parent, disposal=Disposal.RETRY))
+        return
+    run_entries.enter(state, parent, Kind.FAILED)
+    if (entry := undone.entry_of_run(state, parent.job, parent.name)) is not None:
+        # The time of the failure stays, because a later time would page the team again.
+        undone.change(state, parent.job, entry, replace(entry, time_ms=child.end_time_ms or 0))
+    if parent.stage.disposal is Disposal.RETRY:
+        put_quietly(state, changed(parent, disposal=Disposal.USUAL))
+
+
 def _is_only_counted(state: State, run: Run) -> bool:
     """Whether a stuck run gets no entry, so that thousands of them cannot displace others."""
     if state.schema < schemas.KEEPS_LISTED_RUNS or not run.origin.is_triggered:
