@@ -125,6 +125,14 @@ class Sleepers:
         self.woken_count = self.restored_count = 0
         self._rng = random.Random(f"{seed} snoozes")
         self._promised = {}  # by checkpoint: the key, attempt and period of the snooze
+        self._early = []  # the run, and the times of its snooze and of its early call
+
+    def early_wakes(self, restarts=()):
+        """A person can end a snooze by repairing a stuck run. The repair's plan names that run."""
+        for run, snoozed_ms, woken_ms in self._early:
+            times = (time_ms for name, time_ms in restarts if name.partition("@")[0] == run)
+            if not any(snoozed_ms <= time_ms <= woken_ms for time_ms in times):
+                yield f"Snoozes: {run} woke early, at {woken_ms}"
 
     def worker_type(self, base):
         before_call = self._before_call
@@ -145,10 +153,10 @@ class Sleepers:
         now_ms, own = ms(sim.now()), (context.idempotency_key, context.attempt)
         if context.checkpoint:
             promised, snoozed_ms, wake_ms = self._promised[context.checkpoint]
-            # repair.md: a repair restarts a stuck run, which may be one that keeps snoozing.
-            may_be_restarted = getattr(sim, "repaired_ms", 0) >= snoozed_ms
-            if own != promised or (now_ms < wake_ms and not may_be_restarted):
-                sim.fail(f"Snoozes: {own} woke at {now_ms}, not {promised} at {wake_ms}")
+            if own != promised:
+                sim.fail(f"Snoozes: {promised} woke as {own}")
+            if now_ms < wake_ms:
+                self._early.append((context.run.partition("@")[0], snoozed_ms, now_ms))
             self.woken_count += 1
             await context.save_checkpoint_async(b"")
         if self._rng.random() < self.share:
@@ -167,7 +175,8 @@ def play_long(seed):
 
     worker_type = sleepers.worker_type(long_cluster.TeamWorker)
     with mock.patch.object(long_cluster, "TeamWorker", worker_type):
-        long_simulation.play(seed, script=script)
+        sim = long_simulation.play(seed, script=script)
+    assert list(sleepers.early_wakes(sim.restarts)) == []
     return sleepers
 
 
@@ -206,6 +215,7 @@ def play_restored(seed, *, sharded=False):
     with mock.patch.object(restored_simulation, "Worker", worker_type):
         sim = restored_simulation.Simulation(seed, sharded, verbose=False)
         sim.play(lambda _: Story(sim).restore_cluster())
+    assert list(sleepers.early_wakes()) == []
     return sleepers
 
 

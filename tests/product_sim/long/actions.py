@@ -168,16 +168,21 @@ def repair(sim, job):
         sim.failure_rates.clear()
     parent = job if first.hour % 2 else f"{job.partition('/')[0]}/"
     sim.call(job, "repair_undone", parent, from_time=first, to_time=last, validate_only=True)
-    sim.repaired_ms = sim.history.now_ms
-    sim.call(job, "repair_undone", parent, from_time=first, to_time=last)
+    _repair(sim, job, parent, first, last)
 
 
 def repair_one_by_one(sim, job):
     life = sim.history.jobs.get(job)
     times = [time for time in life.times.values() if time.state != "succeeded"] if life else []
     for time in times[-4:]:
-        sim.repaired_ms = sim.history.now_ms
-        sim.call(job, "repair_undone", job, from_time=instant(time.ms), to_time=instant(time.ms))
+        _repair(sim, job, job, instant(time.ms), instant(time.ms))
+
+
+def _repair(sim, job, parent, first, last):
+    sent_ms = sim.history.now_ms
+    plan = sim.call(job, "repair_undone", parent, from_time=first, to_time=last)
+    steps = plan.steps if plan else ()
+    sim.restarts += [(step.run, sent_ms) for step in steps if step.action == "restart"]
 
 
 def interrupted_repair(sim, job):

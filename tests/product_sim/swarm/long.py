@@ -122,6 +122,9 @@ class Simulation(simulation.Simulation):
     def recover(self):
         self.snoozes.share = 0
         super().recover()
+        for fault in self.snoozes.early_wakes(self.restarts):
+            self.fail(fault)
+        self.run_for(0)
 
     def _settle(self):
         """As `NoIdleWorker`: at rest, no run waits that the rules would grant to a free worker."""
