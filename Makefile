@@ -170,6 +170,9 @@ else ifeq ($(SIM),product)
 else ifeq ($(SIM),swarm)
 ## SIM=swarm: few actions and options in each seed; new seeds for 10 minutes, or ARGS='--first 0 --cpu-minutes 60'
 	$(BIN)/python -m tests.product_sim.swarm --first $$(date +%s)000 --cpu-minutes 10 --traces build/swarm $(ARGS)
+else ifeq ($(SIM),rules)
+## SIM=rules: a model of the five rules judges handler calls; new seeds for 10 minutes
+	$(BIN)/python -m tests.product_sim.rules --first $$(date +%s)000 --cpu-minutes 10 --traces build/rules $(ARGS)
 else ifeq ($(SIM),long)
 ## SIM=long: histories of 400 days with low bounds; 300 seeds
 	$(BIN)/python -m tests.product_sim.long $(ARGS)

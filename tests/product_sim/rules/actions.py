@@ -24,6 +24,7 @@ from tocsin.errors import NotFound
 ZONES = "Europe/Berlin", "America/New_York", "Asia/Tokyo", "Pacific/Honolulu", "UTC"
 HOURS = 0, 1, 5, 9, 17, 23
 REPAIRED = 0, 10  # exit codes
+ANY_REFUSAL = 0, 1, 2, 4
 TIMER_KEYS = "", "a", "a", "b"
 
 
@@ -165,6 +166,23 @@ def rename_and_roll_back(sim, rng):
     sim.command(f"job dismiss {BILL} {period} --yes")
 
 
+def deploy_at_the_due_time(sim, rng):
+    """The leader changes too, within milliseconds of the day's time."""
+    release = sim.release
+    hours = (release.hour - sim.now().astimezone(ZoneInfo(release.zone)).hour - 1) % 24
+    sim.wait(hours)
+    due = sim.now().replace(minute=0, second=0, microsecond=0) + timedelta(hours=1)
+    sim.pass_until(due - timedelta(seconds=1))
+    sim.run_for((due - sim.now()).total_seconds() + rng.uniform(-0.03, 0.01))
+    strike_soon(sim)
+    changes = [{"description": f"as of {due}"}, {"hour": rng.choice(HOURS)}]
+    if not (release.absent or sim.model.paused):
+        changes += [{"absent": frozenset({BILL, REPORT})}, {"absent": frozenset({REPORT})}]
+    sim.deploy(replace(release, **rng.choice(changes)))
+    if sim.release.absent != release.absent:
+        sim.deploy(release)
+
+
 # Pauses
 
 
@@ -184,6 +202,14 @@ def pause_or_resume(sim, rng):
 def repair(sim, rng):
     selection = rng.choice((f"{TEAM}/", f"{TEAM}/", f"{TEAM}/ --gap"))
     sim.command(f"job repair {selection} --yes --no-wait", codes=REPAIRED)
+
+
+def repair_a_period(sim, rng):
+    """It also takes times that are not listed. A backfill of those may run beside it."""
+    first = sim.now() - rng.choice((2, 5, 20)) * DAY
+    if rng.random() < 0.5 and BILL not in sim.release.absent:
+        sim.command(f"job backfill {BILL} --from {first:%FT%TZ} --yes", codes=ANY_REFUSAL)
+    sim.command(f"job repair {TEAM}/ --from {first:%FT%TZ} --yes --no-wait", codes=REPAIRED)
 
 
 def dismiss(sim, rng):
@@ -264,7 +290,9 @@ GROUPS = (
     (edit_calendar, edit_calendar, change_calendar_policy),
     (edit_calendar, pause_or_resume),
     (remove_or_return, repair),
-    (rename_and_roll_back,),
+    (rename_and_roll_back, rename_and_roll_back, repair_a_period),
+    (deploy_at_the_due_time,),
+    (repair_a_period, pause_or_resume, dismiss),
     (pause_or_resume, edit_input),
     (dismiss, dismiss, repair, run_a_day_again),
     (wait_long, set_timers),

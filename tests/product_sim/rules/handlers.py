@@ -7,7 +7,7 @@ from datetime import date, datetime
 from tests.product_sim import site
 from tests.product_sim.definitions import LISTING
 from tests.product_sim.rules import releases
-from tests.product_sim.rules.model import first_name
+from tests.product_sim.rules.model import DAY, first_name
 from tests.scheduler_sim.workers import WorkerProcess
 from tocsin.errors import Permanent
 
@@ -21,6 +21,7 @@ class Call:
 
     Attributes:
         run: the parent, for a part.
+        label: the `order` that it got, or the day on which its `day` is scheduled.
         result: "running", and then "succeeded", "failed", or "interrupted" if it has attempts left.
     """
 
@@ -31,7 +32,6 @@ class Call:
     arguments: dict
     key: str
     attempt: int
-    nominal_time: datetime | None
     time: datetime
     result: str = "running"
 
@@ -58,12 +58,11 @@ class TeamWorker(WorkerProcess):
         call = Call(
             job=ctx.job,
             run=ctx.run.partition("@")[0],
-            label=arguments.get("day") or arguments["order"],
+            label=self._label(arguments),
             part=ctx.part,
             arguments=arguments,
             key=ctx.idempotency_key,
             attempt=ctx.attempt,
-            nominal_time=ctx.nominal_time,
             time=sim.now(),
         )
         fate = self._fate(call)
@@ -84,6 +83,11 @@ class TeamWorker(WorkerProcess):
             self.call_count -= 1
             call.result = result
             sim.ended(call, ctx.run)
+
+    def _label(self, arguments):
+        if "day" not in arguments:
+            return arguments["order"]
+        return arguments["day"] + DAY * (self._sim.release.word == "yesterday")
 
     def _fate(self, call):
         sim = self._sim

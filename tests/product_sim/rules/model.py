@@ -24,6 +24,7 @@ from tests.product_sim.rules.releases import (
 )
 
 DAY = timedelta(days=1)
+COUNTS = "older", "dropped"  # the kinds of row that stand for work beyond a limit
 ROLLING_DEPLOY = timedelta(hours=1, minutes=5)  # of free retries, and then the usual ones
 
 
@@ -86,6 +87,7 @@ class Model:
         self._definitions = release.jobs()  # A removed job keeps its last one.
         self._schedules = {(release.hour, release.zone)}  # all that `bill` has had
         self._parts = CUSTOMERS if release.parts else ("",)
+        self._jitter = timedelta(hours=release.jitter_hours)
         self._last_day = self._latest_due_day()
         self._holidays_met = set()
         self._owners = {}  # the work of each idempotency key
@@ -119,7 +121,7 @@ class Model:
         while self._last_day < last:
             self._last_day += DAY
             for part in self._parts:
-                self._add(Work(BILL, self._last_day, part, self._now))
+                self._add(Work(BILL, self._last_day, part, self._now + self._jitter))
 
     def _meet_holidays(self, first):
         """Rule 2: a calendar that skips is "a policy that drops work", for the days it excludes."""
@@ -192,6 +194,18 @@ class Model:
                 state = State.OWED if work.job == BILL else State.DROPPABLE
                 self._add(Work(work.job, day, work.part, self._now, state=state))
 
+    def counted(self, count, rows):
+        """Rule 2: beyond `finished_runs` or the bounds of the list, only a count is left."""
+        named = [row for row in rows if row.kind not in COUNTS]
+        lost = [
+            work
+            for work in self.of(count.job)
+            if work.state is State.OWED and self._is_due(work)
+            if self.shows(count, work) and not any(self.shows(row, work) for row in named)
+        ]
+        for work in lost:
+            work.state = State.DROPPABLE
+
     # What handlers see
 
     def started(self, call):
@@ -251,15 +265,21 @@ class Model:
 
     def unexplained(self, rows):
         """Returns the work that is owed and due, but neither runs, is listed, nor may wait."""
-        due = [work for work in self.owed() if work.due <= self._now and not work.is_running]
-        unlisted = [work for work in due if not any(self.shows(row, work) for row in rows)]
+        due = [work for work in self.owed() if self._is_due(work)]
+        named = [row for row in rows if row.kind not in COUNTS]
+        unlisted = [work for work in due if not any(self.shows(row, work) for row in named)]
         return [work for work in unlisted if not self._may_wait(work)]
+
+    def _is_due(self, work):
+        return (work.due <= self._now or bool(work.calls)) and not work.is_running
 
     def shows(self, row, work):
         if first_name(row.job) != work.job or (row.parts and work.part not in row.parts):
             return False
         if row.run and work.run:
             return row.run == work.run
+        if row.kind == "dropped":
+            return bool(work.calls) or work.is_refused
         if not isinstance(work.label, date):
             return not row.run  # a count of triggered runs
         times = (_time_of(work.label, hour, zone) for hour, zone in self._schedules)

@@ -29,6 +29,7 @@ class Release:
 
     Attributes:
         hour, zone: when `bill` is due each day.
+        word: the default of its day, `today` or `yesterday`.
         parts: "", "fixed" or "listed".
         on_excluded: what `bill` does on a holiday. Empty if it has no calendar.
         currency: the default of a parameter of `remind`. Empty if that is a plain argument.
@@ -40,6 +41,8 @@ class Release:
 
     hour: int
     zone: str
+    word: str
+    jitter_hours: int
     parts: str
     on_excluded: str
     keep_runs: int | None
@@ -70,7 +73,7 @@ class Release:
         return {name: common | keys for name, keys in jobs.items() if name not in self.absent}
 
     def _bill(self):
-        keys = {"handler": "bill", "params": {"day": "today"}, "args": {"url": self.url}}
+        keys = {"handler": "bill", "params": {"day": self.word}, "args": {"url": self.url}}
         if self.parts == "fixed":
             keys["parts"] = list(CUSTOMERS)
         if self.parts == "listed":
@@ -79,6 +82,8 @@ class Release:
 
     def _schedule(self):
         keys = {"cron": f"0 {self.hour} * * *", "tz": self.zone}
+        if self.jitter_hours:
+            keys["jitter"] = f"{self.jitter_hours}h"
         if self.on_excluded:
             keys |= {"exclude": CALENDAR, "on_excluded": self.on_excluded}
         return keys

@@ -14,7 +14,7 @@ from dataclasses import replace
 from datetime import UTC, date, datetime, timedelta
 
 from tests.product_sim import site
-from tests.product_sim.rules import actions, releases
+from tests.product_sim.rules import actions, races, releases
 from tests.product_sim.rules.handlers import TeamWorker
 from tests.product_sim.rules.model import DAY, Model, State
 from tests.product_sim.rules.releases import CALENDAR, PING, QUEUE, REMIND, TEAM
@@ -36,7 +36,8 @@ NEVER = date(2030, 1, 1)  # A calendar cannot be empty.
 REPAIRS_MAX = 4  # at the end: a job, its follower, and their gaps
 # Summer, when Berlin's first hours are another date in UTC, and the days before the clocks change.
 STARTS = (2027, 7, 1), (2027, 7, 1), (2027, 3, 10), (2027, 3, 24), (2027, 10, 27), (2027, 11, 3)
-# The bounds that only divide work into steps, or that the rules say decide nothing.
+ROWS_BOUND = "rules.undone_work.undone.ENTRIES_MAX"
+# The bounds on the work of jobs. The others limit requests, events, access, or the cluster itself.
 LOWERED = (
     *("batch.", "payloads.", "snapshot.", "transfer.", "undone.TIMES_MAX"),
     *("store.due.", "store.interning.", "store.lines.", "store.shelves.", "store.sorted_ints."),
@@ -45,12 +46,14 @@ LOWERED = (
     *("rules.policies.", "rules.pauses.holds.", "rules.by_request.keyed."),
     *("rules.definitions.retiring.", "rules.kernel.deleting.", "rules.kernel.jobs."),
     *("rules.resources.eviction.SHELVED_MAX", "rules.resources.eviction.SPARED_MAX"),
-    *("rules.undone_work.folding.", "rules.undone_work.undone_runs."),
+    *("rules.undone_work.folding.", "rules.undone_work.undone_runs.", ROWS_BOUND),
 )
 
 
 def play(seed, *, rules=RULES, verbose=False):
-    """Returns the first play, or raises Violation."""
+    """Returns the first play, or raises Violation. One seed in 16 is a history of `races.py`."""
+    if seed % 16 == 15:
+        return races.play(seed, verbose=verbose)
     punctual = Play(seed, rules, verbose, is_late=False).play()
     late = Play(seed, rules, verbose, is_late=True).play()
     for name, work in punctual.model.work.items():
@@ -84,9 +87,13 @@ class Play(simulation.Simulation):
         self.has_calendar = actions.edit_calendar in self.steps
         self.is_synced = rng.random() < 0.5
         self.fate_weights = 10, rng.choice((1, 3, 6)), 1, rng.choice((0, 0, 1))
+        # The team dismisses a renamed job's times by the clock, and a holiday ends at midnight.
+        may_have_jitter = not (self.has_calendar or actions.rename_and_roll_back in self.steps)
         self.release = releases.Release(
             hour=rng.choice(actions.HOURS),
             zone=rng.choice(actions.ZONES),
+            word=rng.choice(("today", "today", "yesterday")),
+            jitter_hours=rng.choice((0, 0, 3)) if may_have_jitter else 0,
             parts=rng.choice(("", "", "fixed", "listed")),
             on_excluded=rng.choice(("skip", "next")) if self.has_calendar else "",
             keep_runs=rng.choice((None, 1, 2)),
@@ -97,6 +104,7 @@ class Play(simulation.Simulation):
         self.retention_days = rng.choice((2, 2, 30)) if actions.wait_long not in self.steps else 2
         self.limits = {
             "runs_per_job": rng.choice((1, 2, 100)),
+            "finished_runs": rng.choice((6, *[1_000] * 5)),
             "run_retention": f"{self.retention_days}d",
         }
         self.config = site.config(self.limits)
@@ -106,6 +114,8 @@ class Play(simulation.Simulation):
             for name, bound in bounds.BOUNDS.items()
             if name.startswith(LOWERED) and random.Random(f"{self.seed} {name}").random() < share
         }
+        is_low = {"older": ROWS_BOUND in self.bounds, "dropped": self.limits["finished_runs"] == 6}
+        self._count_kinds = {kind for kind in is_low if is_low[kind]}
 
     # For handlers and the model
 
@@ -180,6 +190,7 @@ class Play(simulation.Simulation):
         if REMIND in release.absent - before.absent:
             self._removal_time = self.now()
         self._schedules.add((release.hour, release.zone))
+        self.model.pass_to(self.now())
         self.model.deployed(release)
         releases.deploy(self.terminal, release, is_synced=self.is_synced)
 
@@ -259,7 +270,7 @@ class Play(simulation.Simulation):
             return
         if self.is_late and self.model.has_workers and self.faulty:
             self._stop_workers()
-        self._pass_until(self.now().replace(minute=20, second=0, microsecond=0) + hours * HOUR)
+        self.pass_until(self.now().replace(minute=20, second=0, microsecond=0) + hours * HOUR)
         self.review()
         if not self.model.has_workers and self.now() >= self._return_time:
             self._start_workers()
@@ -268,7 +279,7 @@ class Play(simulation.Simulation):
     def _next_time_ms(self, after):
         return math.inf  # No action waits for the next scheduled time.
 
-    def _pass_until(self, end):
+    def pass_until(self, end):
         self.pass_time(max(0, round((end - self.now()).total_seconds() * 1_000)))
 
     def review(self):
@@ -279,18 +290,23 @@ class Play(simulation.Simulation):
         self._settle(simulation.IDLE)
         self.rest()
         for work in self._unexplained()[:1]:
-            count, since = len(work.calls), self.now()
-            self.pass_time(2 * 3_600_000)
-            if len(work.calls) > count:
-                self.report(5, f"{work} has waited {work.calls[count].time - since} for no reason")
+            if self._is_ready(work):
+                self.report(5, f"{work} waits for no reason")
             else:
                 self.report(2, f"{work} is owed, but it neither runs nor is listed")
         self.run_for(0)
+
+    def _is_ready(self, work):
+        """Only decides which rule is broken: whether the cluster still has a run for a trigger."""
+        runs = self.client.list_runs(work.job) if isinstance(work.label, str) else ()
+        return any(run.name == work.run and not run.end_time for run in runs)
 
     def _unexplained(self):
         self.rows = list(self.client.list_undone(f"{TEAM}/"))
         for row in self.rows:
             self.note(f"listed: {row.job} {row.kind} {row.run} {row.from_time} {row.parts}")
+            if row.kind in self._count_kinds:
+                self.model.counted(row, self.rows)
         self.model.has_full_worker = any(w.is_small and w.call_count for w in self.workers)
         return self.model.unexplained(self.rows)
 
