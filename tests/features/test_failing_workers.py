@@ -2,7 +2,8 @@
 
 import contextlib
 import json
-from collections import defaultdict
+from collections import Counter, defaultdict
+from unittest.mock import patch
 
 import pytest
 
@@ -13,20 +14,23 @@ from tocsin.testing import Cluster
 from tocsin.types import EventKind, Job, Notify
 from tocsin.workers._messages import Style, message_of
 from tocsin.workers.notify import body_of
+from tocsin_node.leader.dispatch.failures import STREAK_MIN, Failures
 
 
 class Shop:
     """Workers of one job. `fails` decides each call, given its worker, order and attempt."""
 
-    def __init__(self, cluster, fails, seconds):
+    def __init__(self, cluster, fails, seconds, job):
+        self.job = {"overlap": "allow", **(job or {})}
         self.cluster, self.fails, self.seconds = cluster, fails, seconds
         self.calls = defaultdict(list)  # the workers of each order
         self.sent = []
+        self.pinged = []
 
     def worker(self, name, **options):
         worker = Worker(app="shop", worker_id=name, **options)
 
-        @worker.job(overlap="allow")
+        @worker.job(**self.job)
         async def receipt(ctx: Context, order: int):
             self.calls[order].append(name)
             if self.fails(name, order, ctx.attempt):
@@ -36,6 +40,29 @@ class Shop:
 
         self.receipt = receipt
         return worker
+
+    async def serve(self, name, **options):
+        """Starts a worker. A name such as `web/1` puts it on the machine `web`."""
+        with patch("socket.gethostname", return_value=name.partition("/")[0]):
+            worker = self.worker(name.replace("/", "-"), **options)
+
+            async def export(ctx: Context):
+                await self.cluster.sleep(self.export_s)
+
+            async def ping(ctx: Context):
+                self.pinged.append(ctx.job)
+
+            worker.add_handler("export", export)
+            worker.add_handler("ping", ping)
+            await self.cluster.serve(worker)
+        return worker
+
+    async def occupy(self, slot_count, seconds=3_600):
+        """Fills slots with long runs of another job."""
+        self.export_s = seconds
+        await self.cluster.client.apply_job("export", handler="export", overlap="allow")
+        await self.cluster.client.trigger_many(["export"] * slot_count)
+        await self.cluster.advance("1s")
 
     async def trigger(self, orders, every=None):
         if every is None:
@@ -50,11 +77,11 @@ class Shop:
 
 
 @contextlib.asynccontextmanager
-async def shop_of(names, fails, *, seconds=4, nodes=1, **options):
+async def shop_of(names, fails, *, seconds=4, nodes=1, job=None, **options):
     async with Cluster.embedded(nodes=nodes, patience=60) as cluster:
-        shop = Shop(cluster, fails, seconds)
+        shop = Shop(cluster, fails, seconds, job)
         for name in names:
-            await cluster.serve(worker := shop.worker(name, **options))
+            worker = await shop.serve(name, **options)
         await worker.sync_async()
         yield shop
 
@@ -82,7 +109,7 @@ async def test_a_broken_worker_costs_no_run_and_is_named_until_it_recovers():
 
 
 @pytest.mark.slow
-async def test_retries_wait_for_a_healthy_worker_through_a_backlog_that_outlasts_their_patience():
+async def test_retries_wait_for_a_healthy_worker_through_a_long_backlog():
     names = ["healthy", "broken1", "broken2"]
     async with shop_of(names, if_broken, seconds=60, slots=1) as shop:
         await shop.trigger(range(20))
@@ -92,26 +119,138 @@ async def test_retries_wait_for_a_healthy_worker_through_a_backlog_that_outlasts
 
 
 @pytest.mark.slow
-async def test_a_retry_does_not_wait_for_ever_nor_hold_up_a_handler_that_others_lack():
-    async with shop_of(["healthy"], if_broken, seconds=3_000, slots=1) as shop:
-        await shop.trigger([0], every="1s")
-        broken, printed = shop.worker("broken"), []
-
-        @broken.job
-        async def label():
-            printed.append(True)
-
-        await shop.cluster.serve(broken)
-        await broken.sync_async()
-        await shop.trigger(range(1, 7))
-        await shop.cluster.advance("14m")
-        await shop.cluster.client.trigger("label")
-        await shop.cluster.advance("1s")
-        assert (shop.calls[1], printed) == (["broken"], [True])
+@pytest.mark.parametrize(
+    ("run_count", "every", "busy_s"), [(1, None, 1_000), (4, "40s", 240), (30, None, 90)]
+)
+async def test_a_broken_worker_costs_no_run_while_two_healthy_ones_are_busy(
+    run_count, every, busy_s
+):
+    async with shop_of(["a", "b"], if_broken, slots=1) as shop:
+        await shop.occupy(2, busy_s)
+        await shop.serve("broken")
+        await shop.trigger(range(run_count), every)
+        await shop.cluster.advance("1m")
         reasons = [run.state_reason for run in await shop.cluster.runs("receipt")]
-        assert sum("the free ones keep failing" in reason for reason in reasons) == 6
-        await shop.cluster.advance("90s")
-        assert shop.calls[1] == ["broken", "broken"]
+        assert sum("the free ones keep failing" in reason for reason in reasons) == run_count
+        await shop.cluster.advance(f"{busy_s + 30}s")
+        assert sorted(shop.sent) == list(range(run_count))
+
+
+@pytest.mark.slow
+async def test_last_attempts_go_on_waiting_under_a_new_leader():
+    async with shop_of(["a", "b"], if_broken, nodes=3, slots=1) as shop:
+        await shop.occupy(2)
+        await shop.serve("broken")
+        await shop.trigger(range(3))
+        await shop.cluster.advance("1m")
+        await shop.cluster.kill_leader()
+        await shop.cluster.advance("2m")
+        assert list(shop.calls.values()) == [["broken", "broken"]] * 3
+
+
+@pytest.mark.slow
+async def test_last_attempts_find_the_only_healthy_worker_of_a_large_fleet():
+    async with shop_of(["healthy"], if_broken, slots=1) as shop:
+        await shop.occupy(1)
+        for number in range(20):
+            await shop.serve(f"broken/{number}", slots=1)
+        await shop.trigger(range(40))
+        await shop.cluster.advance("1m")
+        assert Counter(map(len, shop.calls.values())) == {2: 40}
+
+
+async def test_a_retry_that_waits_delays_no_other_run():
+    async with shop_of(["busy"], lambda name, order, attempt: order < 5, slots=1) as shop:
+        client = shop.cluster.client
+        await shop.occupy(1)
+        await shop.serve("free")
+        await shop.trigger(range(5))
+        await shop.cluster.advance("1m")
+        assert list(shop.calls.values()) == [["free", "free"]] * 5
+
+        for job in "default/ping", "bank/ping":
+            await client.apply_job(job, handler="ping")
+            await client.trigger(job)
+        await shop.trigger([5], every="1s")
+        assert sorted(shop.pinged) == ["bank/ping", "default/ping"]
+        assert shop.calls[5] == ["free"]
+
+        await shop.cluster.advance("6s")  # That run succeeds, which clears the worker.
+        assert [shop.calls[order] for order in range(5)] == [["free"] * 3] * 5
+
+
+@pytest.mark.parametrize("job", [{}, {"max_concurrent": 1}], ids=["unlimited", "limited"])
+async def test_a_last_attempt_that_waits_delays_no_earlier_attempt(job):
+    async with shop_of(["busy"], if_broken, slots=1, job=job) as shop:
+        await shop.occupy(1)
+        await shop.serve("broken")
+        await shop.trigger([0], every="1m")
+        await shop.trigger([1, 2], every="15s")
+        assert list(shop.calls.values()) == [["broken", "broken"]] * 3
+
+
+@pytest.mark.slow
+async def test_a_retry_that_holds_its_jobs_turn_does_not_wait_for_ever():
+    async with shop_of(["busy"], if_broken, slots=1, job={"overlap": "queue_all"}) as shop:
+        await shop.occupy(1)
+        await shop.serve("broken")
+        await shop.trigger([0, 1], every="1m")
+        shop.fails = lambda *call: False
+        await shop.cluster.advance("12m")
+        assert shop.sent == []
+        await shop.cluster.advance("2m")
+        assert shop.sent == [0, 1]
+
+
+@pytest.mark.slow
+async def test_no_retry_goes_to_a_failing_worker():
+    async with shop_of(["healthy", "broken"], if_broken, slots=2) as shop:
+        await shop.trigger(range(20), every="3s")
+        await shop.cluster.advance("30s")
+        assert await shop.failing() == ["broken"]
+        await shop.occupy(2)  # They go to the healthy worker, because the other is avoided.
+        await shop.trigger([20], every="2m")
+        assert shop.calls[20] == ["broken"]
+
+
+@pytest.mark.parametrize("process_count", [2, pytest.param(12, marks=pytest.mark.slow)])
+async def test_a_retry_prefers_another_machine(process_count):
+    names = [f"{host}/{number}" for host in ("broken", "good") for number in range(process_count)]
+    async with shop_of(names, if_broken) as shop:
+        await shop.trigger(range(4), every="20s")
+        assert shop.calls[0][0].startswith("broken")
+        assert all(calls[-1].startswith("good") for calls in shop.calls.values())
+        assert max(map(len, shop.calls.values())) == 2
+
+
+async def test_a_retry_prefers_another_process_if_there_is_one_machine():
+    async with shop_of(["web/1", "web/2"], lambda name, order, attempt: attempt == 1) as shop:
+        await shop.trigger([0], every="20s")
+        assert sorted(shop.calls[0]) == ["web-1", "web-2"]
+
+
+async def test_runs_with_one_attempt_come_to_avoid_a_broken_worker():
+    async with shop_of(["healthy", "broken"], if_broken, job={"max_attempts": 1}) as shop:
+        await shop.trigger(range(30), every="1s")
+        assert sum(calls == ["broken"] for calls in shop.calls.values()) == STREAK_MIN
+
+
+@pytest.mark.slow
+async def test_a_start_during_an_outage_costs_the_same_in_a_larger_fleet():
+    async def comparisons_per_start(worker_count):
+        names = [f"w{number}" for number in range(worker_count)]
+        async with shop_of(names, lambda *call: True, job={"max_attempts": 1}) as shop:
+            await shop.trigger(range(8 * worker_count))
+            await shop.cluster.advance("1s")
+            with patch.object(
+                Failures, "suspicion", autospec=True, side_effect=Failures.suspicion
+            ) as suspicion:
+                await shop.trigger(range(-40, 0))
+                await shop.cluster.advance("1s")
+            assert all(shop.calls[order] for order in range(-40, 0))
+            return suspicion.call_count / 40
+
+    assert 0 < await comparisons_per_start(40) <= 1.2 * await comparisons_per_start(10)
 
 
 @pytest.mark.parametrize("names", [["a"], ["a", "b"]])

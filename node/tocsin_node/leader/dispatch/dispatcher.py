@@ -10,6 +10,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
+from operator import attrgetter, countOf
 
 from tocsin_node.core.batch import Fires, Grants, Group, size
 from tocsin_node.core.command import Command, Release, TriggerJob
@@ -67,6 +68,8 @@ _TRANSIENT = (
     Reason.RUN_NOT_FOUND,
     Reason.NOT_READY,
 )
+
+_state_of = attrgetter("stage.state")
 
 log = logging.getLogger(__name__)
 
@@ -255,7 +258,9 @@ class Dispatcher(LeaderLoop):
         returned = [run.name for run in changes.waiting if run.stage.last_token]
         failures = self.sessions.failures
         placement.remove(self.holders.not_held(changes.over))
-        needs_judging = bool(returned or failures.suspects)
+        needs_judging = bool(returned or failures.suspects) or not _all_succeeded(
+            changes.state.ended
+        )
         runs = {run.name: run for run in changes.latest_runs} if needs_judging else {}
         for instance_id, ended in self.holders.remove(changes.over + returned).items():
             placement.leases_ended(ended.items())
@@ -275,8 +280,9 @@ class Dispatcher(LeaderLoop):
     def _judge(self, instance_id: str, ended: Iterable[Run]) -> None:
         """Records how a worker's leases ended, and avoids it if it releases or fails too many."""
         now_ms = self._replica.clock.now_ms()
+        machine = self.sessions.machine_of(instance_id)
         for run in ended:
-            is_failing = self.sessions.failures.note(run, instance_id, now_ms)
+            is_failing = self.sessions.failures.note(run, instance_id, machine, now_ms)
             if is_failing or run.is_often_released:
                 self.sessions.avoid(instance_id, now_ms)
 
@@ -338,14 +344,14 @@ class Dispatcher(LeaderLoop):
         return max(1, min(next_ms - self._replica.clock.now_ms(), most_ms))
 
     def _inherit(self, names: list[str]) -> None:
-        state, soon_ms = self._replica.state, self._replica.clock.now_ms() + LATER_MS
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
         waiting = []
         for run in filter(None, map(state.runs.get, names)):
             if run.stage.attempts and not run.stage.end_index:
-                self.sessions.failures.inherit(run)
+                self.sessions.failures.inherit(run, now_ms)
             if run.stage.lease is not None:
                 self._on_leased(run.stage, (run.name,))
-            elif run.stage.ready_time_ms > soon_ms:
+            elif run.stage.ready_time_ms > now_ms + LATER_MS:
                 self._later.append(run.name)
             elif run.name in state.waiting:
                 waiting.append(run)
@@ -505,6 +511,10 @@ class Dispatcher(LeaderLoop):
             log.error("granting %s was refused: %s", name, rejected.message)
         retry_ms = self._replica.clock.now_ms() + REGRANT_MS[min(count, len(REGRANT_MS)) - 1]
         self._placement.place((self._replica.state.runs[name],), not_before_ms=retry_ms)
+
+
+def _all_succeeded(ended: Sequence[Run]) -> bool:
+    return countOf(map(_state_of, ended), RunState.SUCCEEDED) == len(ended)
 
 
 def _grants(batches: Iterable[Batch]) -> list[Grants]:

@@ -71,7 +71,7 @@ class Picker:
     def awaits_better_worker(self, run: str, sessions: Sessions) -> bool:
         """Whether some workers have a slot for a ready retry, but all leave it to others."""
         ticket = self._placement.ticket_of(run)
-        if ticket is None or ticket.place is not READY or not sessions.failures.is_retry(run):
+        if ticket is None or ticket.place is not READY or ticket.retry is None:
             return False
         offers = self._ready.offers_for(ticket.spec.queue, ticket.spec.handler, ticket.features)
         free = [each for each in sessions.of_offers(offers) if each.free() > 0]
@@ -86,7 +86,7 @@ class Picker:
         """
         ready, batches = self._ready, dict[Session, Batch]()
         last, self._interrupted = self._interrupted, set()
-        suspects, aside = sessions.failures.suspects, self._referrals.aside
+        failures, aside = sessions.failures, self._referrals.aside
         if aside:
             self._referrals.recall(sessions)
             self._lone_starts.is_waiting = False
@@ -109,7 +109,7 @@ class Picker:
             batch = batches.get(session) or Batch(session)
             if (free := session.free()) <= 0:
                 free, batch.takes = session.room(), self._prefetch_test(sessions, session)
-            if session.worker_id in suspects:
+            if failures.suspects and failures.is_suspect(session):
                 batch.refers = partial(self._referrals.refers, sessions, session)
             most = min(
                 left, free, max(turn_runs, 1 + free // (PREFETCH_SHARE if batch.takes else share))
@@ -186,7 +186,8 @@ class Picker:
         """Adds up to `most` ready runs that the worker can take to its batch; returns how many.
 
         Prefetching stops at the first run that `batch.takes` refuses, so that none overtakes it.
-        A run that `batch.refers` to another worker holds back only those of its pool and priority.
+        A run that `batch.refers` to another worker holds back only those of its level. If it has
+        to wait, so do all of those.
         A run that starts alone holds back all others of this worker.
         """
         ready, taken, size_bytes, resume = self._ready, 0, 0, False
@@ -332,6 +333,6 @@ class Picker:
             return None  # `pick` waits until that run has started.
         if session.worker_id in sessions.failures.suspects:
             now_ms = self._replica.clock.now_ms()
-            if sessions.failures.suspicion(session, "", spec, now_ms).has_streak:
+            if sessions.failures.has_streak(session, spec, now_ms, may_probe=True):
                 return None  # `pick` looks for a better worker.
         return session if ready.next_queue(offer) is None and ready.skips_left > 0 else None

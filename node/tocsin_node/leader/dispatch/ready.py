@@ -9,7 +9,7 @@ Runs are indexed in four layers, so that the next run for a worker is found with
 
     Offer       what a worker can take: its queues, handlers and features
     Pool        the runs that the same offers can take, and that are under the same queue limit
-    _Level      a pool's alerts, or other runs, of one priority: a heap of `ReadyQueue`s, by turn
+    _Level      a pool's runs of one priority and kind: a heap of `ReadyQueue`s, by turn
     ReadyQueue  the runs of a level in one namespace: a heap of `Ticket`s, by due time
 
 A run that some worker can take is in exactly one `ReadyQueue`. For each priority, an offer has a
@@ -31,6 +31,7 @@ import msgspec
 from tocsin_node.core.model import Cause, JobSpec, Origin, Scope, ScopeKind
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.leader.dispatch.crowd import Crowd
+from tocsin_node.leader.dispatch.failures import RetryKind
 from tocsin_node.leader.dispatch.features import Features
 
 AGING_MS = 60_000  # waiting this long raises a run's effective priority by one
@@ -120,6 +121,7 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     # The first value of `due_time_ms`, for a run of a key with a placeholder. See `_unblock`.
     key_due_ms: int = 0
     starts_alone: bool = False  # see lone_starts.py
+    retry: RetryKind | None = None  # set if the run is to be retried after a failure
 
     def rank(self) -> int:
         """The sort key across priorities: the due time, made earlier for a higher priority."""
@@ -150,14 +152,14 @@ class Offer:
 _Signature = tuple[frozenset[Offer], Scope | None, Key | None]
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, weakref_slot=True, eq=False)
 class Pool:
     """The ready runs that the same workers can take, and that are under the same queue limit."""
 
     signature: _Signature
     keys: list[Key] = field(default_factory=list)
-    # By priority, and by whether the runs are alerts.
-    levels: dict[tuple[int, bool], _Level] = field(default_factory=dict)
+    # By priority, by whether the runs are alerts, and by their kind if they are retries.
+    levels: dict[tuple[int, bool, RetryKind | None], _Level] = field(default_factory=dict)
     unserved: list[Ticket] = field(default_factory=list)  # the runs, if no worker can take them
     had_alerts: bool = False
     due_time_ms: int = 0  # of the last run that was first in line when it arrived
@@ -169,7 +171,11 @@ class Pool:
 
 @dataclass(slots=True, eq=False)
 class _Level:
-    """The runs of one `Pool` that have the same priority. Alerts have levels of their own."""
+    """The runs of one `Pool` that have the same priority.
+
+    Alerts have levels of their own, because they have more room. So does each kind of retry,
+    because a worker that may not take it must still reach the other runs.
+    """
 
     priority: int
     has_alerts: bool
@@ -213,11 +219,12 @@ class ReadyQueue(msgspec.Struct, eq=False):
         return heappop(tickets)
 
 
-def _add_level(pool: Pool, priority: int, *, has_alerts: bool) -> _Level:
+def _add_level(pool: Pool, first: Ticket) -> _Level:
     offers, limited, _ = pool.signature
-    if has_alerts and limited is not None:
+    if first.is_alert and limited is not None:
         limited = alerts_of(limited)
-    level = pool.levels[priority, has_alerts] = _Level(priority, has_alerts, limited, list(offers))
+    level = _Level(first.priority, first.is_alert, limited, list(offers))
+    pool.levels[first.priority, first.is_alert, first.retry] = level
     return level
 
 
@@ -446,16 +453,16 @@ class ReadyOrder:
 
     def _insert(self, tickets: Sequence[Ticket]) -> None:
         for ticket in tickets:
-            ticket.place, spec, priority = READY, ticket.spec, ticket.priority
+            ticket.place, spec = READY, ticket.spec
             key = spec.queue, spec.handler, ticket.features
             pool = self._pool_by_key.get(key) or self.pool_of(spec, ticket.features)
-            level = pool.levels.get((priority, ticket.is_alert))
+            level = pool.levels.get((ticket.priority, ticket.is_alert, ticket.retry))
             if level is None:
                 pool.had_alerts |= ticket.is_alert
                 if not pool.signature[0]:
                     pool.unserved.append(ticket)
                     continue
-                level = _add_level(pool, priority, has_alerts=ticket.is_alert)
+                level = _add_level(pool, ticket)
             queue = level.queues.get(ticket.namespace) or self._add_queue(level, ticket.namespace)
             if queue.sequence is None:
                 if len(queue.tickets) >= SEQUENCE_MIN:
@@ -539,7 +546,7 @@ class ReadyOrder:
         return best, due_by_ms
 
     def pass_over(self, offer: Offer, queue: ReadyQueue) -> None:
-        """Hides from an offer the runs of a queue's pool and priority, until `reveal`."""
+        """Hides from an offer the runs of a queue's `_Level`, until `reveal`."""
         del offer.item_ids[queue.level]
         queue.level.watchers.remove(offer)
 

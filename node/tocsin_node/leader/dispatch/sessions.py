@@ -144,6 +144,11 @@ class Session:
         return offers and self.features.issuperset(features.required_by(run, payload))
 
     @property
+    def machine_name(self) -> str:
+        """The name that the workers of one machine share; "" if it is unknown."""
+        return self.host or self.machine
+
+    @property
     def has_joined(self) -> bool:
         """Whether the worker's host has been accepted into the roster for `each_host` jobs."""
         return features.host_feature(self.host) in self.features
@@ -256,6 +261,11 @@ class Sessions:
 
     def get(self, instance_id: str) -> Session | None:
         return self._sessions.get(instance_id)
+
+    def machine_of(self, instance_id: str) -> str:
+        """The machine of a worker process; "" if it is unknown, or if the process has left."""
+        session = self.get(instance_id)
+        return "" if session is None else session.machine_name
 
     def reset(self, ready: ReadyOrder) -> None:
         """Disconnects every worker when the term ends. `ready` is the next term's `ReadyOrder`."""

@@ -59,7 +59,7 @@ class SingleHosts:
 def _shared_host(workers: Iterable[Session]) -> str:
     shared = ""
     for worker in workers:
-        host = worker.host or worker.machine
+        host = worker.machine_name
         if not host or worker.labels.get(AUTOSCALED_LABEL) == "true":
             return ""
         if shared and host != shared:
