@@ -147,11 +147,13 @@ class CalendarApplied:
         calendar: The stored calendar.
         created: The calendar did not exist before.
         changed: False if the stored calendar was identical.
+        warnings: What to know about the change, such as waiting times that it excludes.
     """
 
     calendar: Calendar
     created: bool
     changed: bool
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

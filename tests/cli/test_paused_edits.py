@@ -45,7 +45,7 @@ async def test_a_new_schedule_names_a_repair_that_runs_the_skipped_times(team, e
     assert await days_run(team) == [1, 2]
 
 
-async def test_a_resume_names_the_times_of_all_edits_to_the_job_and_its_calendar(team):
+async def test_a_resume_names_the_times_that_an_edit_skipped_and_runs_the_others(team):
     await team.client.apply_calendar(Calendar(name="off", dates=[CalendarDates("2027-01-02")]))
     await paused_for_two_days(team, DAILY + "exclude: 'off'\n")
     team.tocsin("job update a --cron '1 7 * * *'")
@@ -53,7 +53,7 @@ async def test_a_resume_names_the_times_of_all_edits_to_the_job_and_its_calendar
     await team.client.apply_calendar(Calendar(name="off", dates=[CalendarDates("2027-06-01")]))
     await team.cluster.advance("1d")
     command = repair_in(team.tocsin("job resume a").stderr)
-    assert await days_run(team) == [4]
+    assert await days_run(team) == [3, 4]
     team.tocsin(f"{command} --yes")
     assert await days_run(team) == [1, 3, 4]
     assert await team.client.list_undone("default") == []

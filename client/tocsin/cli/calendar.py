@@ -95,7 +95,8 @@ def apply(
     """Create or update calendars from files. An .ics file excludes its all-day events.
 
     Jobs that use the calendar are replanned. Occurrences that were due before the change follow the
-    old calendar. Later ones follow the new calendar, even while replanning is in progress.
+    old calendar. Later ones follow the new calendar, even while replanning is in progress. So do
+    the times that wait in a pause or a backlog; --dry-run warns if the change excludes any.
 
     \b
     The file:
@@ -125,6 +126,8 @@ def apply(
             if not dry_run and (wait or document is not documents[-1]):
                 applied = replace(applied, calendar=_wait(client, applied.calendar))
             results.append(applied)
+            for warning in applied.warnings:
+                _output.note(f"warning: {warning}")
             if dry_run:
                 _note_rules(document)
     if len(results) == 1:

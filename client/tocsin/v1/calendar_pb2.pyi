@@ -339,6 +339,7 @@ class UpdateCalendarResponse(_message.Message):
     CALENDAR_FIELD_NUMBER: _builtins.int
     CREATED_FIELD_NUMBER: _builtins.int
     CHANGED_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     created: _builtins.bool
     """The calendar did not exist before."""
     changed: _builtins.bool
@@ -347,16 +348,21 @@ class UpdateCalendarResponse(_message.Message):
     def calendar(self) -> Global___Calendar:
         """The current state of the calendar."""
 
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What to know about the change, such as waiting times of paused jobs that it excludes."""
+
     def __init__(
         self,
         *,
         calendar: Global___Calendar | None = ...,
         created: _builtins.bool = ...,
         changed: _builtins.bool = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["calendar", b"calendar"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calendar", b"calendar", "changed", b"changed", "created", b"created"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calendar", b"calendar", "changed", b"changed", "created", b"created", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2,8 +2,9 @@
 
 The planner uses `FilteredTimetable` in place of the job's timetable. With `on_excluded: skip`, an
 excluded nominal time is recorded as skipped when the next one is decided. With `next`, it keeps its
-name and is due at the next allowed instant. Up to `MOVED_MAX` times that move to one instant stay
-separate occurrences, and the last of them covers the rest.
+name and is due at the next allowed instant. If the job needs every time, each moved time stays an
+occurrence, and those without room join its backlog. Otherwise, up to `MOVED_MAX` times that move to
+one instant stay separate, and the last of them covers the rest.
 
 A stretch is a series of consecutive nominal times that are all excluded or all allowed. The work
 grows with the number of stretches, not of missed occurrences. It is bounded for each command, and
@@ -11,7 +12,7 @@ the next command decides the remainder.
 """
 
 from collections.abc import Sequence
-from itertools import groupby, islice
+from itertools import chain, groupby, islice
 
 from tocsin_node.core.command import Behind, Decision, Plan
 from tocsin_node.core.model import (
@@ -22,6 +23,7 @@ from tocsin_node.core.model import (
     Misfire,
     OnExcluded,
     Outcome,
+    Overlap,
 )
 from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.state import State
@@ -43,6 +45,11 @@ def is_excluded(state: State, spec: JobSpec, time_ms: int) -> bool:
     if not spec.exclusions or spec.on_excluded is not OnExcluded.SKIP:
         return False
     return exclusion_of(state.calendars_of(spec)).excluded(time_ms // SECOND_MS)
+
+
+def separates_moved_times(spec: JobSpec) -> bool:
+    """Whether no moved time may cover another. With `queue_one`, the job has chosen that."""
+    return spec.needs_every_time and spec.overlap is not Overlap.QUEUE_ONE
 
 
 def misfire_ends(spec: JobSpec, until_ms: int, restored_ms: int) -> tuple[int, ...]:
@@ -124,6 +131,8 @@ class FilteredTimetable:
         if not self._moves or allowed_s is None:
             return [_skipped([self._stretch(next_ms, last_ms, excluded=True)])]
         due_ms = allowed_s * SECOND_MS + self._offset_ms
+        if separates_moved_times(self._spec):
+            return [Decision(next_ms, due_ms)]
         most = min(self._spec.catchup_limit, MOVED_MAX)
         times = list(islice(self._table.between(next_ms - SECOND_MS, last_ms), most))
         newest_ms = self._table.latest_at_or_before(last_ms, times[-1])
@@ -248,7 +257,13 @@ class FilteredTimetable:
         return None if allowed_s is None else allowed_s * SECOND_MS + self._offset_ms
 
     def past(self, times_ms: Sequence[int], now_ms: int) -> tuple[Decision, ...]:
-        """Decides the `at` times that are past when a job is created, oldest first, as one run."""
+        """Decides the `at` times that are past when a job is created, oldest first."""
+        if self._spec.misfire is not Misfire.ALL:
+            return self._as_one_run(times_ms, now_ms)
+        own = (self._as_one_run([time_ms], now_ms) for time_ms in times_ms)
+        return tuple(chain.from_iterable(own))
+
+    def _as_one_run(self, times_ms: Sequence[int], now_ms: int) -> tuple[Decision, ...]:
         left = [time_ms for time_ms in times_ms if self._due_ms(time_ms) is not None]
         kept = [time_ms for time_ms in left if not self._is_skipped(time_ms)]
         decisions: list[Decision] = []

@@ -4,14 +4,15 @@ Jobs that fire at the same times form a group, whose schedule is evaluated once 
 by each job's jitter.
 """
 
+import math
 from abc import ABC, abstractmethod
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 
-from tocsin_node.core.model import SECOND_MS, CalendarSpec, Job, OnExcluded
+from tocsin_node.core.model import SECOND_MS, CalendarSpec, Job, JobSpec, OnExcluded
 from tocsin_node.core.store.state import State
-from tocsin_node.planning.exclusions import MOVED_MAX
+from tocsin_node.planning.exclusions import MOVED_MAX, separates_moved_times
 from tocsin_node.schedule import BadSchedule, Timetable, exclusion_of, jitter_ms
 
 MINUTE_MS = 60_000
@@ -89,10 +90,17 @@ def _group_key(job: Job) -> Hashable:
         spec.schedules,
         job.next_time_ms,  # which also fixes the phase of a single interval
         len(spec.schedules) > 1 and job.anchor_time_ms // SECOND_MS,
-        spec.exclusions and (spec.exclusions, spec.calendars, spec.on_excluded, spec.catchup_limit),
+        spec.exclusions and (spec.exclusions, spec.calendars, _moved_max(spec)),
         spec.max_runs and spec.max_runs - job.run_count,
         spec.jitter_ms,
     )
+
+
+def _moved_max(spec: JobSpec) -> float:
+    """How many of the times that a calendar moves to one instant get a run."""
+    if spec.on_excluded is not OnExcluded.NEXT:
+        return 0
+    return math.inf if separates_moved_times(spec) else min(spec.catchup_limit, MOVED_MAX)
 
 
 def _due_times_s(group: _Group, start_ms: int, end_ms: int) -> Iterator[int | None]:
@@ -100,7 +108,7 @@ def _due_times_s(group: _Group, start_ms: int, end_ms: int) -> Iterator[int | No
     job, spec = group.job, group.job.template
     table = Timetable.build(spec.schedules, anchor_time_ms=job.anchor_time_ms)
     exclusion = exclusion_of(group.calendars) if group.calendars else None
-    moved_max = min(spec.catchup_limit, MOVED_MAX) if spec.on_excluded is OnExcluded.NEXT else 0
+    moved_max = _moved_max(spec)
     earliest_ms = start_ms - spec.jitter_ms
     time_ms, run_count, moved = job.next_time_ms, job.run_count, Counter[int]()
     while time_ms is not None and time_ms < end_ms:

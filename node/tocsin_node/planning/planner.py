@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import Decision, Plan, ReplanJob, ReplanZones, SettleJob
 from tocsin_node.core.job_traits import has_own_plan
 from tocsin_node.core.model import (
@@ -210,7 +211,8 @@ def replan(state: State, job: Job, now_ms: int) -> ReplanJob | ReplanZones | Non
     """The next step of the oldest bulk operation that has yet to reach a job; None if none has.
 
     Nominal times before the operation's planning time are decided under the old rules, even if they
-    are due later. If they do not fit into one entry, the step is the first of several.
+    are due later. If they do not fit into one entry, the step is the first of several. The times of
+    a pause or a backlog stay undecided instead.
     """
     change = bulk.holding(state, job)
     if change is None:
@@ -221,26 +223,34 @@ def replan(state: State, job: Job, now_ms: int) -> ReplanJob | ReplanZones | Non
         schedules, plan = by_rules(state, job, state.zones, calendars)
         named = job.name, job.uid, job.version, job.mark_time_ms
         return ReplanZones(change.id, *named, schedules, plan)
+    seen = change.id, job.name, job.uid, job.version, job.mark_time_ms
+    spec = replace(job.template, calendars=bulk.calendars_after(state, change, job))
+    if keeps_mark(state, job):
+        plan = _from_mark(job, spec, state.calendars_of(spec), now_ms)
+        return ReplanJob(*seen, (), plan, True, spec.calendars)
     until_ms = bulk.settle_until_ms(change, job)
     calendars = state.calendars_of(job.template)
     graced = halts.with_grace(state, job, now_ms)
     decisions, plan, settled = _settle(
         graced, now_ms, calendars, restores.time_ms(state), until_ms=until_ms
     )
-    spec = replace(job.template, calendars=bulk.calendars_after(state, change, job))
     if settled:
         plan = plan_job(job, until_ms, state.calendars_of(spec), spec=spec)
-    return ReplanJob(
-        change.id,
-        job.name,
-        job.uid,
-        job.version,
-        job.mark_time_ms,
-        decisions,
-        plan,
-        settled,
-        spec.calendars,
-    )
+    return ReplanJob(*seen, decisions, plan, settled, spec.calendars)
+
+
+def keeps_mark(state: State, job: Job) -> bool:
+    """Whether a calendar's edit leaves a job's waiting times for the new calendar to decide."""
+    if state.schema < schemas.CALENDARS_KEEP_TIMES:
+        return False
+    return job.paused or job.has_backlog
+
+
+def _from_mark(job: Job, spec: JobSpec, calendars: Calendars, now_ms: int) -> Plan:
+    """Plans a job under other calendars. Its backlog lasts if any of its times is still due."""
+    plan = plan_job(job, job.mark_time_ms, calendars, spec=spec)
+    is_due = plan.due_time_ms is not None and plan.due_time_ms <= now_ms
+    return replace(plan, due_time_ms=None) if job.has_backlog and is_due else plan
 
 
 def by_rules(

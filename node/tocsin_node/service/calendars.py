@@ -1,9 +1,11 @@
 """CalendarService: stores, lists and previews exclusion calendars."""
 
+from heapq import nsmallest
 from typing import cast
 
 from msgspec.structs import replace
 
+from tocsin._advice import counted
 from tocsin.v1 import calendar_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, calendar_name
@@ -14,6 +16,8 @@ from tocsin_node.core.rules.definitions import bulk
 from tocsin_node.core.rules.definitions import calendars as rules
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import ZoneKeeper
+from tocsin_node.planning import calendar_edits
+from tocsin_node.planning.needs import time_text
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import clock_text, exclusion_of, load_zone, local_text
 from tocsin_node.service import _convert, status
@@ -25,6 +29,7 @@ PREVIEW_COUNT_DEFAULT = 5
 PREVIEW_COUNT_MAX = 1_000
 PREVIEW_S = 10 * 366 * DAY_S  # how far ahead a preview looks
 LOOK_DAYS = 200  # days that a preview searches before it checks whether it must pause
+WARNED_JOBS_MAX = 5
 _WEEKDAYS = (
     calendar_pb2.WEEKDAY_SUNDAY,
     calendar_pb2.WEEKDAY_MONDAY,
@@ -108,11 +113,34 @@ class CalendarService(ServiceBase):
 
         if not request.validate_only:
             await self._zones.know([spec], timeout=context.timeout_s())
-        changed = await self._change(decide, context)
-        if isinstance(changed, calendar_pb2.UpdateCalendarResponse):
-            return changed
-        stored = self._answer(changed)
-        return _updated(stored, created=stored.uid == stored.etag, changed=True)
+        warnings = await self._excluded_waiting_times(name, self._by_rules(spec))
+        response = await self._change(decide, context)
+        if not isinstance(response, calendar_pb2.UpdateCalendarResponse):
+            stored = self._answer(response)
+            response = _updated(stored, created=stored.uid == stored.etag, changed=True)
+        response.warnings.extend(warnings)
+        return response
+
+    async def _excluded_waiting_times(self, name: str, spec: CalendarSpec) -> list[str]:
+        """Warns of the jobs that would lose times which a pause or a backlog has kept waiting."""
+        now_ms, pace = self._replica.clock.now_ms(), self._slices.begin()
+        first_times: dict[str, int] = {}
+        for job_name in list(self._replica.state.calendar_jobs.get(name, ())):
+            await pace.pause_if_expired()
+            if (job := self._replica.state.job(job_name)) is None:
+                continue
+            for time_ms in calendar_edits.first_excluded_ms(self._replica.state, job, spec, now_ms):
+                if time_ms is not None:
+                    first_times[job_name] = time_ms
+                await pace.pause_if_expired()
+        warnings = [
+            f"job {job} has waiting times that this change excludes, so they will not run; the "
+            f"first is {time_text(first_times[job])}"
+            for job in nsmallest(WARNED_JOBS_MAX, first_times)
+        ]
+        if more_count := len(first_times) - len(warnings):
+            warnings.append(f"the same holds for {counted(more_count, 'more job')}")
+        return warnings
 
     async def DeleteCalendar(  # noqa: N802
         self, request: calendar_pb2.DeleteCalendarRequest, context: CallContext

@@ -58,7 +58,8 @@ async def review(request: Request) -> Response:
     form = await read_form(view, "name")
     draft, etag = Draft(form), form.get("etag", "0")
     try:
-        proposed = await _validated(view, draft)
+        validated = await _validated(view, draft)
+        proposed = validated.calendar
         stored = await _stored(view, proposed.name)
         if stored and etag == "0":
             raise Invalid([Problem("name", f"a calendar named {stored.name} already exists")])
@@ -75,13 +76,13 @@ async def review(request: Request) -> Response:
         stored=stored,
         conflict=str(proposed.etag) != etag,
         diff=await view.compute(changed_lines, before, text_of(proposed)),
-        warnings=periods.warnings,
+        warnings=[*validated.warnings, *periods.warnings],
         body={"calendar": MessageToDict(proposed)},
     )
 
 
 async def _validated(view: View, draft: Draft) -> Any:
-    """The form's calendar, as the cluster would store it."""
+    """The form's calendar as the cluster would store it, with the warnings about that change."""
     request = calendar_pb2.UpdateCalendarRequest(
         calendar=await view.compute(draft.read),
         allow_missing=True,
@@ -89,7 +90,7 @@ async def _validated(view: View, draft: Draft) -> Any:
         request_id=new_request_id(),
     )
     try:
-        return (await _call(view, draft, request)).calendar
+        return await _call(view, draft, request)
     except NotAllowed as error:
         raise Invalid([Problem("name", str(error))]) from None
 
