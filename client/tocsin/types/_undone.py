@@ -13,7 +13,8 @@ class UndoneWork:
     Attributes:
         job: The job's name.
         kind: `failed`, `cancelled`, `skipped`, `tolerated`, `gap`, `held`, `removed`, `stuck`
-            or `retrying`. `older` counts the entries beyond a job's 1,000, `dropped` the failed
+            or `retrying`. `failing` has the failed parts of a run that has not ended.
+            `older` counts the entries beyond a job's 1,000, `dropped` the failed
             triggered runs that were evicted, and `retried` those that are being retried and have
             no row of their own.
         reason: Why, as text.

@@ -1747,7 +1747,8 @@ class UndoneWork(_message.Message):
     """`failed`, `cancelled`, `skipped` (or missed or replaced by a policy), `tolerated` (listed parts of a
     successful run), `gap` (the job was deleted), `held` (a waiting run that cannot take its
     job's definition), `removed` (a waiting run of a retired job, which
-    nothing will start), `stuck` or `retrying`. `older` counts the entries
+    nothing will start), `stuck` or `retrying`. `failing` has the failed parts of a run that has
+    not ended, which may have another row too. `older` counts the entries
     beyond a job's 1,000, `dropped` the failed triggered runs that were evicted, and `retried` those
     that are being retried and have no row of their own.
     """

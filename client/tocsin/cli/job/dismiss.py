@@ -234,10 +234,11 @@ def _work(done: Dismissal) -> str:
 
 def _note_stuck(client: Client, job: str) -> None:
     with contextlib.suppress(ApiError):
-        stuck = (work for work in client.list_undone(job, skip_quiet=True) if work.kind == "stuck")
-        for work in islice(stuck, JOBS_SHOWN):
+        rows = client.list_undone(job, skip_quiet=True)
+        unfinished = (work for work in rows if work.kind in ("stuck", "failing"))
+        for work in islice(unfinished, JOBS_SHOWN):
             _output.note(
-                f"a stuck run is still listed; to stop it and write it off: "
+                f"a {work.kind} run is still listed; to stop it and write it off: "
                 f"{_advice.dismiss(work.job, work.run)}"
             )
 

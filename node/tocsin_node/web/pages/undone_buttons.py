@@ -19,7 +19,7 @@ _UNTIL_STOPPED = (
     "an attempt may already have had its effect. If it still succeeds, that counts, and the jobs "
     f"after it can start. {_advice.BLOCKED_HANDLER.capitalize()}."
 )
-_UNFINISHED = (Kind.STUCK, Kind.RETRYING)
+_UNFINISHED = (Kind.STUCK, Kind.RETRYING, Kind.FAILING)
 _LEFT_BY_REPAIR = (
     Kind.GAP,
     Kind.RETRYING,
@@ -161,7 +161,7 @@ def _dismiss_all(rows: Sequence[UndoneWork], *, is_whole: bool) -> Button | None
     if any(row.running for row in rows):
         question += f" This stops its repair, but {_UNTIL_STOPPED}"
     if any(not row.running for row in rows if row.kind in _UNFINISHED):
-        question += " A stuck run continues, unless it is a repair."
+        question += " A stuck or failing run continues, unless it is a repair."
     return Button("Dismiss all", DISMISS, body, question)
 
 
