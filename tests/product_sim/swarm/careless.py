@@ -45,6 +45,7 @@ class Team:
         self.effects = Counter()
         self.attempted = set()
         self.accepted = set()  # the effects that its triggers have asked for
+        self.due_times = {}  # of the newest reminder with each key
         self.worker = None
 
     def work(self, job, *arguments):
@@ -102,11 +103,11 @@ class Team:
         await self.play.client.pause_job(f"{self.name}/{job}", **options)
 
     async def remind(self, customer, number, delay):
-        """The key is the customer, so a reminder replaces one that has not been tried yet."""
-        is_waiting = any(
-            each[:2] == ("remind", customer) for each in self.accepted - self.attempted
-        )
-        key = f"{customer}-{number}" if self.is_careful or is_waiting else customer
+        """The key is the customer, unless that would move a reminder which is not yet due."""
+        now = self.play.cluster.now
+        would_move = self.due_times.get(customer, now) > now
+        key = f"{customer}-{number}" if self.is_careful or would_move else customer
+        self.due_times[key] = now + delay
         arguments = {"customer": customer, "number": number}
         await self.play.client.trigger(f"{self.name}/remind", args=arguments, key=key, delay=delay)
         self.accepted.add(("remind", customer, number))
