@@ -91,6 +91,24 @@ async def test_every_moved_time_gets_its_own_run(site, meanwhile):
     assert not any(audit.faults for audit in await site.client.audit_jobs())
 
 
+@pytest.mark.parametrize(("end_hour", "is_due"), [(2, True), (15, False)])
+async def test_moved_times_follow_an_edit_of_their_calendar(site, end_hour, is_due):
+    await site.client.apply_calendar(closed((1, 13)))
+    await site.job(exclusions=["closed"], on_excluded="next", start_deadline="10m")
+    await site.serve()
+    await site.cluster.advance(10 * HOUR)
+    await site.client.update_job("a", description="edited")
+    await site.client.apply_calendar(closed((1, end_hour)))
+    await site.cluster.advance(60)
+    assert sorted(site.hours()) == (list(range(1, 11)) if is_due else [])
+    await site.cluster.advance(4 * HOUR)
+    assert sorted(site.hours()) == (list(range(1, 15)) if is_due else [])
+    await site.cluster.advance(HOUR)
+    assert sorted(site.hours()) == list(range(1, 16))
+    assert await site.client.list_undone() == []
+    assert not any(audit.faults for audit in await site.client.audit_jobs())
+
+
 async def test_the_past_times_of_a_new_job_with_a_calendar_stay_separate(site):
     await site.client.apply_calendar(closed())
     times = [At(START - timedelta(hours=hours)) for hours in (2, 1)]

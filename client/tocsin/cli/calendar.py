@@ -96,7 +96,8 @@ def apply(
 
     Jobs that use the calendar are replanned. Occurrences that were due before the change follow the
     old calendar. Later ones follow the new calendar, even while replanning is in progress. So do
-    the times that wait in a pause or a backlog; --dry-run warns if the change excludes any.
+    moved times that still wait, and the times of a pause or a backlog. --dry-run warns if the
+    change excludes any of those.
 
     \b
     The file:

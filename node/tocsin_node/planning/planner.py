@@ -22,12 +22,14 @@ from tocsin_node.core.model import (
     Job,
     JobSpec,
     Misfire,
+    OnExcluded,
     Outcome,
     Schedule,
     ScheduleKind,
     WideKind,
 )
 from tocsin_node.core.rules.definitions import bulk, zones
+from tocsin_node.core.rules.policies import backlog
 from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.ledger import BACKLOG
@@ -212,7 +214,7 @@ def replan(state: State, job: Job, now_ms: int) -> ReplanJob | ReplanZones | Non
 
     Nominal times before the operation's planning time are decided under the old rules, even if they
     are due later. If they do not fit into one entry, the step is the first of several. The times of
-    a pause or a backlog stay undecided instead.
+    a pause or a backlog, and moved times that still wait, follow the new calendar instead.
     """
     change = bulk.holding(state, job)
     if change is None:
@@ -229,6 +231,9 @@ def replan(state: State, job: Job, now_ms: int) -> ReplanJob | ReplanZones | Non
         plan = _from_mark(job, spec, state.calendars_of(spec), now_ms)
         return ReplanJob(*seen, (), plan, True, spec.calendars)
     until_ms = bulk.settle_until_ms(change, job)
+    if state.schema >= schemas.CALENDARS_KEEP_TIMES and has_moved_times(job, until_ms, now_ms):
+        decisions, plan = _moved_again(state, replace(job, template=spec), until_ms, now_ms)
+        return ReplanJob(*seen, decisions, plan, True, spec.calendars)
     calendars = state.calendars_of(job.template)
     graced = halts.with_grace(state, job, now_ms)
     decisions, plan, settled = _settle(
@@ -244,6 +249,34 @@ def keeps_mark(state: State, job: Job) -> bool:
     if state.schema < schemas.CALENDARS_KEEP_TIMES:
         return False
     return job.paused or job.has_backlog
+
+
+def has_moved_times(job: Job, until_ms: int, now_ms: int) -> bool:
+    """Whether a job has undecided times up to `until_ms` that a calendar has moved beyond now."""
+    if job.template.on_excluded is not OnExcluded.NEXT or job.paused:
+        return False
+    if job.next_time_ms is None or job.due_time_ms is None:
+        return False
+    return job.next_time_ms <= until_ms and job.due_time_ms > now_ms
+
+
+def _moved_again(state: State, job: Job, until_ms: int, now_ms: int) -> Answer:
+    """Fires the moved times that a job's new calendars allow now. The others stay undecided.
+
+    They could not start any earlier, so they are due from the edit on, and none is a misfire.
+    """
+    calendars = state.calendars_of(job.template)
+    table = _filtered_timetable(job, calendars)
+    last_ms = min(until_ms, table.due_until_ms(job.mark_time_ms, now_ms))
+    patient = replace(job, template=replace(job.template, misfire_grace_ms=now_ms))
+    decisions, mark_ms, complete = table.decide(
+        patient, until_ms=last_ms, now_ms=now_ms, most=DECISIONS_MAX
+    )
+    plan = table.plan_after(mark_ms)
+    if not complete and backlog.keeps_times(state, job):
+        plan = replace(plan, due_time_ms=None)
+    due = (replace(each, due_time_ms=max(each.due_time_ms, until_ms)) for each in decisions)
+    return tuple(due), plan
 
 
 def _from_mark(job: Job, spec: JobSpec, calendars: Calendars, now_ms: int) -> Plan:
