@@ -33,6 +33,8 @@ class Plan(Protocol):
     @property
     def part_count(self) -> int: ...
     @property
+    def backoff_count(self) -> int: ...
+    @property
     def followers(self) -> Sequence[str]: ...
 
 
@@ -99,8 +101,15 @@ def plan_summary(plan: Plan, *, gap: bool = False) -> str:
     Args:
         gap: the plan may have the times of a gap, whose runs are not named like scheduled ones.
     """
-    if not plan.run_count:
-        return ""
+    steps = _starts(plan, gap=gap) if plan.run_count else []
+    if plan.backoff_count:
+        steps.append(f"end the backoff of {counted(plan.backoff_count, 'run')}")
+    if steps and plan.followers:
+        steps.append(f"then {', '.join(plan.followers)}")
+    return ", ".join(steps)
+
+
+def _starts(plan: Plan, *, gap: bool) -> list[str]:
     steps = [f"stop {counted(plan.stop_count, 'attempt')}"] if plan.stop_count else []
     if gap:
         steps.append(f"start {counted(plan.run_count, 'run')}")
@@ -113,9 +122,7 @@ def plan_summary(plan: Plan, *, gap: bool = False) -> str:
     else:
         keys = "its usual key" if plan.run_count == 1 else "their usual keys"
         steps.append(f"start {counted(plan.run_count, 'run')} with {keys}")
-    if plan.followers:
-        steps.append(f"then {', '.join(plan.followers)}")
-    return ", ".join(steps)
+    return steps
 
 
 def counted(count: int, noun: str) -> str:

@@ -11,6 +11,7 @@ from tests.support.billing import BILL, billing  # noqa: F401
 from tests.support.pipeline import ONCE, day
 from tocsin import After, AfterCondition, Job
 from tocsin.errors import NotFound
+from tocsin_node.core.rules.undone_work import folding, undone
 
 # ruff: noqa: F811
 
@@ -49,6 +50,23 @@ async def test_every_run_that_gave_up_waiting_is_retried(p, cause, keep_runs, fi
     await repaired(p, "a", first)
     times = ("a", "01:00"), ("b", "03:00"), ("c", "05:00")
     assert sorted(p.ran) == [f"{job} 0{number} {at}" for job, at in times for number in (1, 2)]
+
+
+@pytest.mark.parametrize("parent", ["a", "default/"])
+@pytest.mark.parametrize("first", [None, day(1)])
+async def test_a_run_that_gave_up_is_retried_although_the_list_only_counts_it(
+    p, monkeypatch, parent, first
+):
+    monkeypatch.setattr(undone, "ENTRIES_MAX", 2)
+    monkeypatch.setattr(folding, "REPEATS_MAX", 0)
+    await p.job("a", DAILY, latest_only=False)
+    await p.job("b", "0 3,9,15 * * *", "a", **IMPATIENT)
+    p.broken = {"a 01 01:00"}
+    await p.to("01 20:00")
+    assert "older" in [row.kind for row in await p.client.list_undone("default/b")]
+    p.broken.clear()
+    await repaired(p, parent, first)
+    assert p.ran == ["a 01 01:00", "b 01 03:00", "b 01 09:00", "b 01 15:00"]
 
 
 async def test_the_repair_of_one_evicted_run_takes_only_what_gave_up_waiting_for_it(p):

@@ -54,6 +54,8 @@ class RepairPlan:
         notes: Warnings to show before the repair is confirmed.
         repeated: The `request_id` had already begun this repair.
         to_time: The end of the period, if the repair has one.
+        backoff_count: The number of runs and parts that wait after a failed attempt, and whose next
+            attempt it starts at once. They are not counted in `run_count`.
     """
 
     parent: str
@@ -68,6 +70,7 @@ class RepairPlan:
     notes: tuple[str, ...] = ()
     repeated: bool = False
     to_time: datetime | None = None
+    backoff_count: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)

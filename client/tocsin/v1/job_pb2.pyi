@@ -557,7 +557,7 @@ class Job(_message.Message):
     """
     hold_key: _builtins.bool
     """With OVERLAP_POLICY_IN_ORDER, a run that has failed holds its concurrency key until it is repaired
-    or dismissed. Default: true if the job sets that policy itself.
+    or dismissed. Default: true with that policy.
     """
     max_concurrent_per_key: _builtins.int
     """The most runs with this concurrency key that can be leased at once, 1 to 1,000,000. If jobs
@@ -5343,6 +5343,7 @@ class RepairPlan(_message.Message):
     NOTES_FIELD_NUMBER: _builtins.int
     REPEATED_FIELD_NUMBER: _builtins.int
     TO_TIME_FIELD_NUMBER: _builtins.int
+    BACKOFF_COUNT_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """The job or namespace of the request."""
     step_count: _builtins.int
@@ -5359,6 +5360,10 @@ class RepairPlan(_message.Message):
     """No entry is left, apart from those with the action `leave`."""
     repeated: _builtins.bool
     """An earlier request with this ID began the repair."""
+    backoff_count: _builtins.int
+    """The number of runs and parts that wait after a failed attempt, and whose next attempt it starts
+    at once. They have no entry of their own, and are not counted in `run_count`.
+    """
     @_builtins.property
     def steps(self) -> _containers.RepeatedCompositeFieldContainer[Global___RepairStep]:
         """The first 200 entries, by job. Those that are left alone come last."""
@@ -5390,10 +5395,11 @@ class RepairPlan(_message.Message):
         notes: _abc.Iterable[_builtins.str] | None = ...,
         repeated: _builtins.bool = ...,
         to_time: _timestamp_pb2.Timestamp | None = ...,
+        backoff_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "followers", b"followers", "in_progress", b"in_progress", "notes", b"notes", "parent", b"parent", "part_count", b"part_count", "repeated", b"repeated", "run_count", b"run_count", "step_count", b"step_count", "steps", b"steps", "stop_count", b"stop_count", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backoff_count", b"backoff_count", "complete", b"complete", "followers", b"followers", "in_progress", b"in_progress", "notes", b"notes", "parent", b"parent", "part_count", b"part_count", "repeated", b"repeated", "run_count", b"run_count", "step_count", b"step_count", "steps", b"steps", "stop_count", b"stop_count", "to_time", b"to_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5426,8 +5432,8 @@ class RepairStep(_message.Message):
     action: _builtins.str
     """`restart` (stop a stuck attempt, and retry), `retry`, `relist` (retry with a new list of
     parts), `backfill` (times without a run), `wait` (it is already being done), `refuse`, or
-    `leave` (it is dismissed, from before the upgrade to 0.9.0, or in the backoff that its policy
-    asked for). Later releases may add actions.
+    `leave` (it is dismissed, from before the upgrade to 0.9.0, or running with attempts
+    left). Later releases may add actions.
     """
     reason: _builtins.str
     """Why it is refused or left alone, and what to do instead. Otherwise why it is undone."""

@@ -1,6 +1,7 @@
-"""jobs.md: waiting runs follow an edit. timers.md: the end of a backoff."""
+"""jobs.md: waiting runs follow an edit. timers.md and repair.md: the end of a backoff."""
 
 from tests.product_sim.checks.check import Check
+from tests.product_sim.checks.repairs import verbs_for
 from tests.product_sim.checks.schedules import same_work
 
 
@@ -56,9 +57,9 @@ class Updates(Check):
 
     def hastened(self, run, before):
         asked = self.history.asked(run.name, "reschedule_run")
-        assert any((each.name, each.delay) == (run.name, 0) for each in asked), (
-            f"nobody hastened {run}"
-        )
+        is_named = any((each.name, each.delay) == (run.name, 0) for each in asked)
+        is_repaired = any(each.method == "repair_undone" for each in verbs_for(self.history, run))
+        assert is_named or is_repaired, f"nobody hastened {run}"
         assert run.shown.ready_time_ms == self.history.time_ms, f"{run} still backs off"
         assert (run.shown.origin, run.shown.attempt_count) == (before.origin, before.attempt_count)
 

@@ -66,11 +66,11 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
         _plan.review(
             _plan_lines(found, gap=gap), yes=yes or dry_run, warnings=found.notes, required=is_risky
         )
-        for note in () if found.run_count else found.notes:  # An empty plan is not printed.
+        for note in () if _has_work(found) else found.notes:  # An empty plan is not printed.
             _output.note(f"warning: {note}")
         failures = FailedAttempts(datetime.now(UTC))
         started = found
-        if found.run_count and not dry_run:
+        if _has_work(found) and not dry_run:
             started = request()
             found = survey()
         if not (dry_run or no_wait):
@@ -87,7 +87,7 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
         else:
             lines = _outcome_lines(full, started, _with_errors(client, full, found))
             lines += _untried_lines(untried)
-        if started.complete and not (run or from_time or started.run_count):
+        if started.complete and not (run or from_time or _has_work(started)):
             with suppress(ApiError):  # The repair's own status decides the result.
                 lines += islice(_unlisted_lines(client, full), STEPS_SHOWN)
     _output.show_object(
@@ -110,6 +110,10 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
         click.get_current_context().exit(EXIT_INCOMPLETE)
 
 
+def _has_work(plan: RepairPlan) -> bool:
+    return bool(plan.run_count or plan.backoff_count)
+
+
 def _jobs(client: Client, scope: str) -> list[str]:
     """The named job, or the first scheduled jobs of a namespace."""
     if not scope.endswith("/"):
@@ -118,7 +122,7 @@ def _jobs(client: Client, scope: str) -> list[str]:
 
 
 def _plan_lines(plan: RepairPlan, *, gap: bool) -> Iterator[str]:
-    if not plan.run_count:
+    if not _has_work(plan):
         return
     steps = [step for step in plan.steps if step.action in _TO_DO]
     for step in steps[:STEPS_SHOWN]:
@@ -225,9 +229,14 @@ def _unlisted_lines(client: Client, scope: str) -> Iterator[str]:
 
 
 def _dry_run_lines(scope: str, plan: RepairPlan) -> list[str]:
-    head = f"would start {_advice.counted(plan.run_count, 'run')}"
+    if plan.run_count:
+        head = f"would start {_advice.counted(plan.run_count, 'run')}"
+    elif plan.backoff_count:
+        head = f"would end the backoff of {_advice.counted(plan.backoff_count, 'run')}"
+    else:
+        head = "nothing to run"
     left = [step for step in plan.steps if step.action in _LEFT]
-    return [f"{scope}: {head if plan.run_count else 'nothing to run'}", *_left_lines(left)]
+    return [f"{scope}: {head}", *_left_lines(left)]
 
 
 def _outcome_lines(scope: str, started: RepairPlan, found: RepairPlan) -> list[str]:
@@ -240,6 +249,8 @@ def _outcome_lines(scope: str, started: RepairPlan, found: RepairPlan) -> list[s
         head = f"finished {runs}"
         if started.followers:
             head += f"; next: {', '.join(started.followers)}"
+    elif started.backoff_count:
+        head = f"ended the backoff of {_advice.counted(started.backoff_count, 'run')}"
     else:
         head = "nothing to repair" if started.complete else "finished"
     return [f"{scope}: {head}", *_left_lines(list(found.steps))]

@@ -13,7 +13,7 @@ export function outcome(rpc, answer, done) {
   if (rpc === "JobService/DismissFailures") return dismissed(answer);
   const { plan, backfill, results = [] } = answer;
   if ((backfill ?? plan)?.repeated) return ["An earlier try had already started this"];
-  if (plan && !plan.runCount) return [`Nothing started. ${whyNothing(plan)}`, "warning"];
+  if (plan && !plan.runCount && !plan.backoffCount) return [`Nothing started. ${whyNothing(plan)}`, "warning"];
   return [results[0]?.effect ? `${done}. ${sentence(results[0].effect)}` : done];
 }
 
