@@ -88,3 +88,19 @@ async def test_a_retry_refuses_the_sync_unless_the_old_code_could_not_take_it_ei
         await cluster.advance(1)
         with nullcontext() if "neither" in arguments else pytest.raises(SyncError, match="1 wait"):
             await new.sync_async(cluster.client)
+
+
+@pytest.mark.parametrize("value", [7, 1.5, True, "7"])
+async def test_a_parameter_of_any_type_lets_the_sync_add_an_argument(value):
+    old, new, kind = Worker(app="shop"), Worker(app="shop"), type(value)
+
+    @old.job("shop/hook", handler="hook", params=["customer"])
+    async def before(customer: kind): ...
+
+    @new.job("shop/hook", handler="hook", params=["customer"])
+    async def after(customer: kind, version: int = 1): ...
+
+    async with Cluster.embedded() as cluster:
+        await old.sync_async(cluster.client)
+        await cluster.client.trigger("shop/hook", params={"customer": value})
+        assert not (await new.sync_async(cluster.client)).warnings

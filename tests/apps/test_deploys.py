@@ -87,7 +87,7 @@ async def test_a_rollback_lists_the_runs_that_its_function_cannot_take(cluster, 
 
 @pytest.mark.parametrize("way", ["force", "rollback"])
 @pytest.mark.parametrize("options", [{}, {"parts": ["a", "b"]}], ids=["whole", "parts"])
-async def test_a_run_that_the_new_function_refuses_is_held_until_one_takes_it(
+async def test_a_run_that_the_new_function_refuses_is_listed_and_then_repaired(
     cluster, client, way, options
 ):
     calls, same = [], {"name": "remind", "handler": "shop.remind", "overlap": "queue_all"} | options
@@ -111,13 +111,14 @@ async def test_a_run_that_the_new_function_refuses_is_held_until_one_takes_it(
         client.resume_queue("default", kind="NAMESPACE")
     await cluster.serve(worker)
     job.using(client).trigger(8)
-    await cluster.advance(5)
-    assert [(row.kind, row.run) for row in client.list_undone()] == [("held", run.name)]
-    assert options or calls == [8]  # A run whose parts have started keeps its turn.
+    await cluster.advance("1m")
+    assert [(row.kind, row.run) for row in client.list_undone()] == [("failed", run.name)]
+    assert calls == [8] * (2 if options else 1)
     await cluster.advance("2h")
     worker, _ = declaring(both, **same)
     worker.sync(client)
     await cluster.serve(worker)
+    client.repair_undone(job.name)
     await cluster.advance("2m")
     assert sorted(calls) == sorted([7, 8] * (2 if options else 1))
     assert list(client.list_undone()) == []
@@ -154,9 +155,9 @@ async def test_an_old_workers_refusal_does_not_excuse_a_new_required_argument(cl
         declaring(with_a_language, **same)[0].sync(client)
 
 
-async def test_the_advice_for_a_replaced_parameter_works(cluster, client):
+async def test_a_replaced_parameter_still_reaches_the_function(cluster, client):
     def post(account: str, book: str):
-        return book
+        return [account, book]
 
     def keyed(key, *params):
         options = {"concurrency_key": f"k-{{{{param.{key}}}}}", "overlap": "in_order"}
@@ -165,13 +166,11 @@ async def test_the_advice_for_a_replaced_parameter_works(cluster, client):
     worker, job = keyed("account", "account")
     worker.sync(client)
     run = job.using(client).trigger("acme", "sales")
-    with pytest.raises(SyncError, match="'account'; keep it in params, beside any new parameter"):
-        keyed("book", "book")[0].sync(client)
-    worker, _ = keyed("book", "account", "book")
+    worker, _ = keyed("book", "book")
     worker.sync(client)
     await cluster.serve(worker)
     await cluster.advance(5)
-    assert client.get_run(run.name).result_json == "sales"
+    assert client.get_run(run.name).result_json == ["acme", "sales"]
 
 
 def test_jobs_that_take_other_arguments_are_no_rename(client):

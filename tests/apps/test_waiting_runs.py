@@ -86,11 +86,17 @@ async def test_runs_that_the_definition_cannot_take_are_held_and_listed(cluster,
     assert (list(client.list_undone()), client.get_run(bad).state) == ([], "CANCELLED")
 
 
-def test_a_sync_drops_no_value_of_a_trigger(client):
+async def test_a_sync_drops_no_value_of_a_trigger(cluster, client):
+    def without_booking(customer: str): ...
+
     _, old, _ = deploy(client, params=["booking"])
-    old.using(delay="1h").trigger("c", 1)
-    with pytest.raises(SyncError, match="no longer has the parameter 'booking'"):
-        deploy(client)
+    run = old.using(delay="1h").trigger("c", 1)
+    with pytest.raises(SyncError, match="unexpected keyword argument 'booking'"):
+        declaring(without_booking, name="remind", handler="shop.remind")[0].sync(client)
+    worker, _, _ = deploy(client)
+    await cluster.serve(worker)
+    await cluster.advance("1h")
+    assert client.get_run(run.name).result_json == ["c", 1]
 
 
 async def test_a_new_command_reaches_timers_unless_their_trigger_gave_its_own(cluster, client):

@@ -3,8 +3,8 @@
 import pytest
 
 from tocsin import params as public
+from tocsin_node.core import given, param_values
 from tocsin_node.core.model import Param
-from tocsin_node.core.rules.by_request import params
 
 TEXTS = (
     *(
@@ -41,9 +41,9 @@ def test_rules_and_triggers_allow_the_same_values(kind):
                 expected = public.allowed(public.Param("p", kind, **options), text)
             except ValueError:
                 expected = None
-            found = params.allowed(Param("p", str(kind), **options), text)
+            found = param_values.allowed(Param("p", str(kind), **options), text)
             assert (found, type(found)) == (expected, type(expected)), (options, text)
 
 
 def test_rules_know_the_built_in_handlers():
-    assert params.BUILT_IN_HANDLERS == public.BUILT_IN_HANDLERS
+    assert given.BUILT_IN_HANDLERS == public.BUILT_IN_HANDLERS

@@ -1,7 +1,7 @@
 """Checks an application's new code against the runs that already wait for it."""
 
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, starmap
 from typing import Any
 
@@ -13,7 +13,7 @@ from tocsin._owner_labels import APP_LABEL, SIGNATURE_LABEL
 from tocsin._signature import Parameters
 from tocsin._specs.job_diff import stored_job
 from tocsin.errors import NotFound
-from tocsin.params import Param
+from tocsin.params import Param, ParamType, text_of, typed
 from tocsin.types import Job, QueueKind, Run, RunState
 lazy from tocsin.client import Client
 
@@ -21,8 +21,8 @@ RUNS_MAX = 1_000  # checked for each job; reading the arguments of a run takes o
 NAMES_MAX = 5  # in one warning
 
 _FIX = "change the function so that it accepts them, with a default or the old field"
-_DROPPED = "the job no longer has the parameter"
-_KEEP_PARAM = "keep it in params, beside any new parameter, until those runs are done"
+_REFUSAL = f"{_FIX}, or pass --force (in Python, force=True) to leave them undone instead"
+_CONSEQUENCE = f"they will be listed as undone, with their input; to run them, {_FIX}"
 _WAITING = RunState.PENDING, RunState.RETRY_WAIT
 _Problems = dict[str, list[Run]]
 
@@ -54,8 +54,8 @@ class WaitingRuns:
                 problems.setdefault(problem, []).append(run)
         is_new = is_changed and not all(starmap(_was_refused, problems.items()))
         if is_new and not (force or self._rollbacks.includes(job.name)):
-            return list(_lines(job.name, problems, _refusal)), warnings
-        return [], [*warnings, *_lines(job.name, problems, _consequence)]
+            return list(_lines(job.name, problems, _REFUSAL)), warnings
+        return [], [*warnings, *_lines(job.name, problems, _CONSEQUENCE)]
 
     def warnings(self, job: str) -> Iterator[str]:
         """For a job that the code does not declare, so that its runs stay as they are."""
@@ -66,7 +66,7 @@ class WaitingRuns:
             function = self._functions[run.handler]
             if problem := _misfit(function, run.payload, dict.fromkeys(run.params)):
                 unfit.setdefault(problem, []).append(run)
-        yield from _lines(job, unfit, _fix)
+        yield from _lines(job, unfit, _FIX)
         unserved: _Problems = {}
         for run in runs:
             # A rollback holds and lists them.
@@ -75,7 +75,7 @@ class WaitingRuns:
         fix = "they run while an old worker has it, and are otherwise listed as undone"
         if unserved and self._will_be_held(job):
             fix = "the job is held, so they wait with their input"
-        yield from _lines(job, unserved, lambda _: fix)
+        yield from _lines(job, unserved, fix)
 
     def _will_be_held(self, name: str) -> bool:
         """The cluster also holds a job that a deploy retires while its queue is paused."""
@@ -110,27 +110,13 @@ class WaitingRuns:
                 continue
 
 
-def _fix(problem: str) -> str:
-    return _KEEP_PARAM if problem.startswith(_DROPPED) else _FIX
-
-
-def _refusal(problem: str) -> str:
-    return f"{_fix(problem)}, or pass --force (in Python, force=True) to leave them undone instead"
-
-
-def _consequence(problem: str) -> str:
-    when = "" if problem.startswith(_DROPPED) else "once due, "
-    outcome = f"{when}they will be held and listed as undone, with their input"
-    return f"{outcome}; to run them, {_fix(problem)}"
-
-
-def _lines(job: str, problems: _Problems, fix: Callable[[str], str]) -> Iterator[str]:
+def _lines(job: str, problems: _Problems, fix: str) -> Iterator[str]:
     for problem, runs in islice(problems.items(), NAMES_MAX):
         names = [run.name.rpartition("/")[2] for run in runs[:NAMES_MAX]]
         shown = ", ".join(names) + ", ..." * (len(runs) > NAMES_MAX)
         is_waiting = all(run.state in _WAITING for run in runs)
         count = counted(len(runs), "waiting run" if is_waiting else "undone run")
-        yield f"{job}: the new code cannot take {count} ({shown}): {problem}; {fix(problem)}"
+        yield f"{job}: the new code cannot take {count} ({shown}): {problem}; {fix}"
     if others := sum(map(len, list(problems.values())[NAMES_MAX:])):
         yield f"{job}: the new code cannot take {others} more runs, for other reasons"
 
@@ -161,19 +147,15 @@ def _misfit_after_edit(function: Parameters, run: Run, old: Job, new: Job) -> st
     if own is None or before is None or after is None:
         return _misfit(function, run.payload, dict.fromkeys(run.params))
     given = {name: value for name, value in own.items() if before.get(name, ...) != value}
-    values = {
-        param.name: run.params[param.name]
-        for param in old.params
-        if param.name in run.params and _is_given(param, run.params[param.name])
-    }
-    if dropped := sorted(values.keys() - {param.name for param in new.params}):
-        return f"{_DROPPED} {dropped[0]!r}"
-    params = {
-        param.name: _plain(values.get(param.name))
-        for param in new.params
-        if param.default is not None or param.name in run.params
-    }
-    return _misfit(function, json.dumps(after | given).encode(), params)
+    values = _given_values(run, old)
+    params: dict[str, object] = {}
+    for param in new.params:
+        if param.name in values:
+            params[param.name] = _as_value_of(param, values.pop(param.name))
+        elif param.default is not None or param.name in run.params:
+            params[param.name] = None  # It has a value, but not one that must be checked.
+    # The values of removed parameters arrive as arguments.
+    return _misfit(function, json.dumps(after | given | values).encode(), params)
 
 
 def _arguments(payload: bytes) -> dict[str, Any] | None:
@@ -184,16 +166,25 @@ def _arguments(payload: bytes) -> dict[str, Any] | None:
     return arguments if isinstance(arguments, dict) else None
 
 
-def _is_given(param: Param, value: object) -> bool:
-    """Whether a run's value must have come from its trigger. A date may be the run's own day."""
-    if param.default is None:
-        return True
-    return param.type != "DATE" and value != param.default
+def _given_values(run: Run, job: Job) -> dict[str, object]:
+    """The values of parameters that must have come from a run's trigger."""
+    values = {}
+    for param in job.params:
+        if param.name not in run.params:
+            continue
+        value = _as_value_of(param, run.params[param.name])
+        # A date may be the run's own day.
+        if param.default is None or (param.type != "DATE" and value != param.default):
+            values[param.name] = value
+    return values
 
 
-def _plain(value: object) -> object:
-    """A parameter's value as JSON has it; None if that is not known."""
-    return value if isinstance(value, str | int | float) else None
+def _as_value_of(param: Param, value: object) -> object:
+    """Converts a value to a parameter's type. `Run.params` has each as text."""
+    try:
+        return typed(ParamType(param.type), text_of(value))
+    except ValueError:
+        return value
 
 
 def _misfit(function: Parameters, payload: bytes, params: Mapping[str, object]) -> str:

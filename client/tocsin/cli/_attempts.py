@@ -9,7 +9,7 @@ from tocsin._display import summary
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _output
 from tocsin.errors import ApiError
-from tocsin.types import Attempt, AttemptError, AttemptOutcome, Job, Run, RunState
+from tocsin.types import AttemptError, AttemptOutcome, Job, Run, RunState
 lazy from tocsin.client import Client
 
 POLLED_MAX = 1_000  # runs that one request of a poll reads
@@ -26,7 +26,7 @@ class FailedAttempts:
         self._polled_to: dict[str, datetime] = {}
 
     def note(self, run: Run) -> None:
-        for attempt in run.attempts[begins(run.attempts)[-1] :] if run.attempt_count else ():
+        for attempt in run.attempts[begins(run)[-1] :] if run.attempt_count else ():
             key, end = (run.name, attempt.fencing_token), attempt.end_time
             is_earlier = self._since and end and end < self._since
             if attempt.outcome not in _FAILED or is_earlier or key in self._printed:
@@ -83,14 +83,21 @@ def error_fields(client: Client, job: Job, *, stale: bool) -> list[tuple[str, st
     return fields
 
 
-def begins(attempts: Iterable[Attempt]) -> list[int]:
+def begins(run: Run) -> list[int]:
     """The indexes at which attempt numbers restart from 1: 0, and after each manual retry."""
-    return [0] + [
-        at
-        for at, (before, attempt) in enumerate(pairwise(attempts), start=1)
-        if attempt.number <= before.number and before.outcome is not AttemptOutcome.RELEASED
-        if attempt.number < before.number or before.outcome is not _SNOOZED
-    ]
+    restarts, after_refusals = [], []
+    for at, (before, attempt) in enumerate(pairwise(run.attempts), start=1):
+        if attempt.number > before.number or before.outcome is AttemptOutcome.RELEASED:
+            continue
+        is_repeated = attempt.number == before.number
+        if is_repeated and before.error and before.error.kind == "arguments-invalid":
+            after_refusals.append(at)
+        elif not (is_repeated and before.outcome is _SNOOZED):
+            restarts.append(at)
+    # A refusal in a rolling deploy uses no attempt, so its number repeats without a manual retry.
+    if (unexplained := run.hand_retry_count - len(restarts)) > 0:
+        restarts += after_refusals[-unexplained:]
+    return [0, *sorted(restarts)]
 
 
 def _words(error: AttemptError | None) -> str:

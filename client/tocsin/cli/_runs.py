@@ -113,7 +113,7 @@ def print_run(run: Run) -> None:
         ]
     )
     if run.attempts:
-        print_attempts(run.attempts)
+        print_attempts(run)
 
 
 def shown_dismissal(record: DismissalRecord) -> str:
@@ -166,7 +166,7 @@ def _some_of(names: Sequence[str], count: int) -> str:
     return ", ".join(names) + (f" and {more} more" if names and more > 0 else "")
 
 
-def print_attempts(attempts: Sequence[Attempt]) -> None:
+def print_attempts(run: Run) -> None:
     """Prints a table of attempts, oldest first."""
     _output.table(
         ["ATTEMPT", "OUTCOME", "TOKEN", "WORKER", "START", "TOOK", "ERROR"],
@@ -180,7 +180,7 @@ def print_attempts(attempts: Sequence[Attempt]) -> None:
                 shown_elapsed(_elapsed(attempt.start_time, attempt.end_time)),
                 _error(attempt),
             ]
-            for number, attempt in zip(_numbers(attempts), attempts, strict=True)
+            for number, attempt in zip(_numbers(run), run.attempts, strict=True)
         ],
         right=[True, False, True, False, False, True, False],
         spare=("TOKEN", "WORKER", "START"),
@@ -204,16 +204,17 @@ def took(run: Run) -> timedelta | None:
         return _elapsed(run.children.start_time, run.end_time)
     if not run.attempts or (run.hand_retry_count and not run.attempt_count):
         return None
-    first = max(begins(run.attempts)) if run.hand_retry_count else 0
+    first = max(begins(run)) if run.hand_retry_count else 0
     return _elapsed(run.attempts[first].start_time, run.end_time)
 
 
-def _numbers(attempts: Sequence[Attempt]) -> list[str]:
+def _numbers(run: Run) -> list[str]:
     """Numbers the attempts continuously, although the cluster restarts at each manual retry.
 
     Attempts after a manual retry also show the number that the handler and retry policy see.
     """
-    restarts = set(begins(attempts)[1:])
+    attempts = run.attempts
+    restarts = set(begins(run)[1:])
     numbers: list[str] = []
     before = 0  # attempts before the latest manual retry
     for at, attempt in enumerate(attempts):

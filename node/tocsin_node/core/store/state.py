@@ -12,7 +12,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import NamedTuple, TypeVar
 
-from tocsin_node.core import schemas
+from tocsin_node.core import given, schemas
 from tocsin_node.core.access import Actor
 from tocsin_node.core.cluster_records import Term, TimeBase
 from tocsin_node.core.command import Decision
@@ -212,11 +212,18 @@ class State(FeatureState):
         if (child := run.origin.child) is not None:
             parent = self.runs.get(child.parent)
             if parent is not None and parent.origin.payload is not None:
-                return parent.origin.payload
+                return self._payload_of_part(run, parent)
         job = self.jobs[run.job]
         if job.version == run.version:
             return job.payload
         return self.versions[run.job, run.version].spec.payload
+
+    def _payload_of_part(self, run: Run, parent: Run) -> bytes:
+        """A part that has begun can keep its definition, while its parent takes a new one."""
+        origin = parent.origin
+        if run.version != parent.version:
+            origin = given.merged(origin, self.spec_of(parent), self.spec_of(run)) or origin
+        return origin.payload or b""
 
     def held_in(self, scope: Scope) -> int:
         """How many live leases a scope has."""

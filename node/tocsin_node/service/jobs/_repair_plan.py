@@ -311,6 +311,9 @@ class JobPlanner:
         if row.is_earlier:
             why = f"it is from before the upgrade to 0.9.0; {advice.for_row(self._state, row)}"
             return Step(row, Action.LEAVE, why)
+        if row.kind is Kind.HELD and self._can_release(row):
+            self.work.runs.append(row.run)
+            return Step(row, Action.RETRY, run_count=1)
         if row.kind in (Kind.REMOVED, Kind.HELD) or (row.is_unlisted and row.fix):
             return Step(row, Action.LEAVE if row.quiet else Action.REFUSE, str(row.fix))
         if row.kind is Kind.RETRIED:
@@ -333,6 +336,10 @@ class JobPlanner:
             return step
         out_of_order = yield from self._overtaken.warnings(row.run)
         return replace(step, warnings=(*out_of_order, *step.warnings))
+
+    def _can_release(self, row: Row) -> bool:
+        run = self._state.runs.get(row.run)
+        return run is not None and finishing.can_release(self._state, run)
 
     def _first_counted_retry(self) -> Run | None:
         retries = self._state.failed_runs.retries.get(self._job.name)

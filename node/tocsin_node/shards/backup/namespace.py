@@ -14,9 +14,9 @@ from tocsin.calendar import Calendar
 from tocsin.types import Job, Trigger
 from tocsin.workers import shell_payload
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
+from tocsin_node.core import given
 from tocsin_node.core.model import Cause, JobSpec, Origin, Overlap, Run, RunState, namespace_of
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.policies import order
@@ -64,7 +64,10 @@ class SavedJob:
         is_command = old.handler == new.handler == shell_payload.HANDLER
         if is_command and (env := _added_variables(old.payload, run.payload or b"")) is not None:
             return replace(self.timers[name], payload=None, env=env)
-        current = _trigger(run.job, params.with_current_args(run, old, new), None)
+        # The new trigger fills its job's parameters itself.
+        origin = given.without_params_from_arguments(run.origin)
+        merged = given.merged(origin, structs.replace(old, params=()), new)
+        current = _trigger(run.job, merged or origin, None)
         return replace(self.timers[name], payload=current.payload)
 
 
@@ -129,7 +132,8 @@ def _job(state: State, name: str) -> SavedJob:
         if state.access.enabled and offboarding.is_foreign(state, run):
             foreign_count += 1
         elif waits and (start_ms > state.time_ms or each in held) and not run.origin.is_superseded:
-            timers[each] = _trigger(name, _with_required(run, stored.template), _instant(start_ms))
+            origin = given.without_params_from_arguments(_with_required(run, stored.template))
+            timers[each] = _trigger(name, origin, _instant(start_ms))
         else:
             others.append(each)
     job = _convert.from_job(messages.job(state, stored))

@@ -6,14 +6,16 @@ dismissed since the plan is left alone. Times that never had a run go to pipelin
 
 from collections.abc import Iterable, Iterator
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import RepairRuns
-from tocsin_node.core.model import Job, Period, Run, RunState, changed, utc_name
+from tocsin_node.core.model import Job, Misfit, Period, Run, RunState, changed, utc_name
 from tocsin_node.core.model.periods import includes, is_known, single
 from tocsin_node.core.result import Applied, Reason, Result
 from tocsin_node.core.rules.by_request import (
     cancel_retry,
     params,
     recreating,
+    refused_input,
     relisting,
     requeueing,
     restarts,
@@ -95,6 +97,9 @@ def _restart(state: State, job: Job, name: str, hand_retry_count: int) -> bool:
 
 def _retry(state: State, job: Job, name: str, busy: Busy) -> bool:
     run, entry = state.runs.get(name), undone.entry_of_run(state, job.name, name)
+    if run is not None and run.job == job.name and can_release(state, run):
+        refused_input.release(state, run)
+        return True
     if entry is None and not (run and run.job == job.name and failed_runs.is_listed(state, run)):
         return False
     if (entry and busy.has_entry(entry)) or refusal(state, job, run, entry) is not None:
@@ -105,6 +110,13 @@ def _retry(state: State, job: Job, name: str, busy: Busy) -> bool:
         is_current = not _stays_in_line(state, run)
         requeueing.requeue(state, changed(run, released_to_ms=0), current_definition=is_current)
     return True
+
+
+def can_release(state: State, run: Run) -> bool:
+    """Whether a run is held only because, under schema 13, some code refused its arguments."""
+    if state.schema < schemas.REFUSED_ARGUMENTS_FAIL:
+        return False
+    return run.stage.misfit is Misfit.ARGUMENTS and not checks.ended(run)
 
 
 def _stays_in_line(state: State, run: Run) -> bool:

@@ -15,7 +15,7 @@ then be harmful, so no run keeps it, or continues with a list of parts that it m
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import given, schemas, shares
 from tocsin_node.core.command import FollowEdit
 from tocsin_node.core.model import (
     CONCURRENT,
@@ -57,7 +57,7 @@ def follow_edit(state: State, command: FollowEdit) -> Result:
     for name in command.names:
         run = state.runs.get(name)
         if run is not None and run.job == job.name and is_due_to_follow(state, run):
-            _decide(state, job, update, run)
+            _decide(state, job, update, _without_delay(state, run))
             if name in delays and name in state.waiting:
                 _delay(state, state.runs[name], delays[name])
     if command.last:
@@ -73,9 +73,36 @@ def is_due_to_follow(state: State, run: Run) -> bool:
     return is_stale(state.updates, run) and (not checks.ended(run) or run.stage.holds_key)
 
 
+# -- a calendar's delay
+#
+# The delay belongs to the definition, and not to the run. Each edit therefore removes it, and the
+# leader names the delay of the new definition, if that has one.
+
+
+def is_delayed(state: State, run: Run) -> bool:
+    """Whether a run waits for a calendar. Nothing else puts `deadline_from_ms` in the future."""
+    return state.time_ms < run.stage.deadline_from_ms == run.ready_time_ms
+
+
 def _delay(state: State, run: Run, until_ms: int) -> None:
-    if until_ms > run.ready_time_ms:
-        put_run(state, changed(run, ready_time_ms=until_ms, deadline_from_ms=until_ms))
+    if until_ms <= run.ready_time_ms:
+        return
+    if state.schema >= schemas.RECOMPUTES_DELAYS:
+        run = changed(run, undelayed_ms=run.ready_time_ms)
+    put_run(state, changed(run, ready_time_ms=until_ms, deadline_from_ms=until_ms))
+
+
+def _without_delay(state: State, run: Run) -> Run:
+    """The start deadline then counts from now, because the run could not start any earlier."""
+    if state.schema < schemas.RECOMPUTES_DELAYS or not is_delayed(state, run):
+        return run
+    if run.name not in state.waiting:
+        return run
+    # An earlier schema did not record the ready time that the delay replaced.
+    ready_time_ms = max(state.time_ms, run.stage.undelayed_ms or run.due_time_ms)
+    run = changed(run, ready_time_ms=ready_time_ms, deadline_from_ms=state.time_ms, undelayed_ms=0)
+    put_run(state, run)
+    return run
 
 
 def _decide(state: State, job: Job, update: Update, run: Run) -> None:
@@ -210,14 +237,18 @@ def input_misfit(state: State, run: Run, spec: JobSpec) -> Misfit:
     origin, old = run.origin, run.template
     if origin.only and not children.may_take(state, run, spec):
         return Misfit.PARTS
-    if params.dropped(run, spec) or not params.fits(params.with_args_as_params(run, spec), spec):
+    merged = params.with_input_for(state, run, spec)
+    if merged is None:
+        is_readable = given.is_readable(origin, state.spec_of(run), spec)
+        return Misfit.PARAMS if is_readable else Misfit.PAYLOAD
+    if params.dropped(merged, spec) or not params.fits(state, merged, spec):
         return Misfit.PARAMS
-    if origin.payload is None or params.BUILT_IN_HANDLERS.isdisjoint((old.handler, spec.handler)):
+    if origin.payload is None or given.BUILT_IN_HANDLERS.isdisjoint((old.handler, spec.handler)):
         return Misfit.NONE
     if old.handler != spec.handler:
         return Misfit.PAYLOAD
     has_old_command = origin.own_env and state.spec_of(run).payload != spec.payload
-    is_stuck_with_it = has_old_command and params.with_own_env(origin, spec) is None
+    is_stuck_with_it = has_old_command and not params.takes_own_env(state, origin, spec)
     return Misfit.PAYLOAD if is_stuck_with_it else Misfit.NONE
 
 
@@ -233,8 +264,8 @@ def _next_key(state: State, job: Job, run: Run) -> str:
     """The line in which a run must keep a place, because the rest of its line moves there."""
     if not run.template.overlap is job.template.overlap is Overlap.IN_ORDER:
         return ""
-    moved = replace(params.with_args_as_params(run, job.template), template=job.template)
-    key = key_of(moved)
+    merged = params.with_input_for(state, run, job.spec) or run
+    key = key_of(replace(merged, template=job.template))
     return "" if key == state.lines.key_of(run) else key
 
 
