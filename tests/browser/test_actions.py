@@ -240,6 +240,26 @@ async def test_pause_backfill_delete_and_drain(site, page, click, confirm):
     await expect(page.get_by_text("No workers to show")).to_be_visible()
 
 
+async def test_a_trigger_waits_for_the_resume_unless_its_box_is_checked(site, page, click):
+    await site.client.apply_job(shell("data/load", "true"))
+    await site.client.pause_job("data/load")
+    await page.goto(f"{site.url}/jobs/data/load")
+    await click("Trigger")
+    await expect(page.locator("#question")).to_contain_text("the run will wait for the resume")
+    await click("Confirm")
+    await expect(page.locator("main")).to_contain_text("job data/load is paused")
+
+    await page.goto(f"{site.url}/jobs/data/load")
+    await click("Trigger")
+    await page.get_by_label("Start this run now").check()
+    await expect(page.locator("#question")).to_contain_text("Start one run of data/load")
+    await click("Confirm")
+    await page.wait_for_url("**/runs/**")
+    run = await site.client.wait_run(page.url.partition("/runs/")[2], 30)
+    assert run.state is RunState.SUCCEEDED
+    assert (await site.client.get_job("data/load")).held_run_count == 1
+
+
 async def test_a_pause_holds_and_resume_says_what_starts(site, page, click, inspect):
     client, toast = site.client, page.locator("#toast")
     await client.apply_job(shell("data/load", "true", queue="idle"))

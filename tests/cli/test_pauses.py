@@ -20,20 +20,20 @@ async def test_a_pause_holds_followers_of_triggers_and_a_skip_keeps_them(team, s
         await team.run(name)
     await team.cluster.kill_leader()
     await team.cluster.advance(60)
-    assert team.started == ["fetch", "fetch", "write-db"]
+    assert team.started == ["fetch", "fetch"]
     reason = (await team.client.get_job("write-db")).waits_for
     assert reason == "held: job default/write-db is paused until it is resumed (ann)"
     ((problem, jobs),) = [
         (group.problem, group.jobs) for group in blocked(await team.client.list_problems())
     ]
-    assert (problem.cause, problem.run_count, jobs) == ("held", 2, ("default/write-db",))
+    assert (problem.cause, problem.run_count, jobs) == ("held", 3, ("default/write-db",))
     printed = team.tocsin("job resume write-db" + " --skip" * skip).stderr
-    assert "starting now: 2 held runs" in printed
+    assert "starting now: 3 held runs" in printed
     await team.cluster.advance(1)
     assert team.started.count("write-db") == 3
 
 
-async def test_a_hold_stops_retries_but_not_a_trigger(team):
+async def test_a_hold_stops_retries_but_not_a_trigger_that_ignores_it(team):
     await team.create("a", retry_policy=RetryPolicy(max_attempts=3))
     team.failing.add("a")
     await team.run("a")
@@ -44,7 +44,8 @@ async def test_a_hold_stops_retries_but_not_a_trigger(team):
     await team.cluster.advance("1h")
     team.failing.clear()
     assert len(team.started) == 1
-    await team.run("a")
+    team.tocsin("job trigger a --ignore-pause")
+    await team.cluster.advance(1)
     assert len(team.started) == 2
     team.tocsin("job resume a")
     await team.cluster.advance(1)

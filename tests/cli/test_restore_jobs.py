@@ -305,14 +305,14 @@ def test_a_key_that_was_used_or_cancelled_stays_so_after_its_runs_are_gone(
     site.job(job, overlap_policy="ALLOW", keep_runs=1) if by_deploy else site(restore)
     client.cancel_by_key(job, "never set")
     for key in "used", "other":
-        client.trigger(job, key=key)
+        client.trigger(job, key=key, ignore_pause=True)
         site.advance(5)
     (change,) = site.json(f"{restore} --timers")["changes"]
     assert change["detail"].startswith("3,")
     client.cancel_by_key(job, "cancelled")
     client.cancel_runs([run.name for run in client.list_runs(job) if not run.key])
     for _ in range(2):
-        client.trigger(job)
+        client.trigger(job, ignore_pause=True)
         site.advance(5)
     assert {run.key for run in client.list_runs(job)} == {"", "untouched"}
     assert not site.json(f"{restore} --timers")["changes"]

@@ -148,7 +148,7 @@ def test_a_rolling_deploy_loses_doubles_and_resumes_nothing(tmp_path, scratch):
         changed, _, _, rest = new.manage("tocsin_sync").split("\n", 3)
         assert changed == "~ default/ship"  # Its function has a new parameter.
         assert rest == (
-            "warning: default/purge: it will not run unless it is triggered for now: "
+            "warning: default/purge: it will not run: "
             "it is paused (legal hold); "
             "when it should run again: tocsin job resume default/purge\n"
             "shop: 1 updated, 5 unchanged\n"

@@ -74,7 +74,7 @@ async def test_triggers_pass_held_children_and_nothing_overlaps_after_the_resume
             await c.advance(5)
             await c.client.resume_job("j")
             await c.client.pause_job("j", hold=True)
-            names.append((await c.client.trigger("j")).name)
+            names.append((await c.client.trigger("j", ignore_pause=True)).name)
             await c.advance(10)
             assert (await listed(c, f"parent={names[-1]}"))[0].attempt_count == 1
         is_broken = False
@@ -101,9 +101,9 @@ async def test_a_held_child_does_not_replace_a_trigger_on_its_host():
         await c.advance("1m")
         await c.client.pause_job("j", hold=True)
         await c.client.resume_queue("default")
-        check = await c.client.trigger("j")
+        check = await c.client.trigger("j", ignore_pause=True)
         await c.advance(5)
-        await c.client.trigger("j")  # wakes the leader's check of the hosts
+        await c.client.trigger("j", ignore_pause=True)  # wakes the leader's check of the hosts
         await c.advance("1m")
         assert (await c.client.get_run(check.name)).state == "SUCCEEDED"
 

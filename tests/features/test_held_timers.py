@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.earlier_pauses import pause_except_triggers
 from tests.support.recovery_site import at, running
 from tocsin import Job, RetryPolicy
 from tocsin_node.leader.dispatch import placement
@@ -44,11 +45,11 @@ def test_a_hold_holds_timers_whenever_they_were_set(site, hold):
     assert len(site.calls) == 3
 
 
-def test_a_trigger_for_now_starts_whatever_the_past_of_its_key(site):
+def test_in_an_earlier_hold_a_trigger_for_now_starts_whatever_the_past_of_its_key(site):
     trigger = site.client.trigger
     for key, delay in ("later", "1d"), ("due", "1s"), ("kept", "1s"):
         trigger("remind", key=key, delay=delay)
-    hold_by_hand(site)
+    site.client._portal.run(pause_except_triggers(site.client._async, "remind"))
     trigger("remind", key="during", delay="1d")
     site.advance(5)
     for key in "later", "due", "during", "new":

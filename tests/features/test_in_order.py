@@ -58,6 +58,10 @@ class Bank:
         ]
         return list(await self.client.trigger_many(triggers))
 
+    async def send_despite_pause(self, account, number):
+        params = {"account": account, "number": number}
+        return await self.client.trigger(JOB, params=params, ignore_pause=True)
+
     def numbers(self, account):
         return [number for each, number, _ in self.calls if each == account]
 
@@ -184,8 +188,8 @@ async def test_a_trigger_during_a_hold_waits_for_the_held_runs_of_another_job(ba
     await bank.client.pause_job(JOB, hold=True)
     await bank.c.advance(MINUTE)
     await bank.send("acme", 1, job="refund")
-    await bank.send("acme", 2)
-    await bank.send("globex", 0)
+    await bank.send_despite_pause("acme", 2)
+    await bank.send_despite_pause("globex", 0)
     await bank.c.advance(MINUTE)
     assert (bank.numbers("acme"), bank.numbers("globex")) == ([], [0])
     await bank.client.resume_job(JOB)
@@ -303,7 +307,8 @@ async def test_a_retry_that_passed_a_held_parent_and_lost_its_turn_stops_nothing
     await bank.client.pause_job(JOB, hold=True)
     await bank.define(hold_key=False)
     bank.errors = {("a", 1): [Permanent("no")], ("a", 2): [RuntimeError("not yet")]}
-    failed, _ = await bank.send("a", 1, 2)
+    failed = await bank.send_despite_pause("a", 1)
+    await bank.send_despite_pause("a", 2)
     await bank.c.advance(5)
     assert bank.numbers("a") == [1, 2]
 

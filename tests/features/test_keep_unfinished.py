@@ -7,6 +7,7 @@ import pytest
 
 from tests.features.test_later import HOUR, NOW
 from tests.features.test_per_key import JOB, MINUTE, Target
+from tests.support.earlier_pauses import pause_except_triggers
 from tocsin import Context, InvalidArgument, RunState, Trigger, Worker
 from tocsin.testing import Cluster
 
@@ -142,10 +143,10 @@ async def test_a_timer_runs_at_the_earlier_of_both_times(target, timer, delay, m
 
 
 @pytest.mark.parametrize(("delay", "writes"), [(None, [("timer", 1)]), ("1m", [])])
-async def test_in_a_pause_only_a_trigger_for_now_starts_the_timer(target, delay, writes):
+async def test_in_an_earlier_hold_only_a_trigger_for_now_starts_the_timer(target, delay, writes):
     await target.start("allow")
     await target.send("timer", delay="1d")
-    await target.c.client.pause_job(JOB)
+    await pause_except_triggers(target.c.client, JOB)
     await target.send("button", delay=delay, keep_unfinished=True)
     await target.c.advance(3 * MINUTE)
     assert target.writes == writes

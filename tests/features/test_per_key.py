@@ -112,7 +112,7 @@ async def test_a_trigger_during_a_hold_passes_a_held_retry(target):
     await target.start()
     await target.fail_once(None)
     await target.c.client.pause_job(JOB, hold=True)
-    await target.send("test", None)
+    await target.send("test", None, ignore_pause=True)
     assert await target.written() == ["test"]
     await target.c.client.resume_job(JOB)
     assert await target.written() == ["test", "old"]

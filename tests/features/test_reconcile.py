@@ -166,7 +166,7 @@ async def test_an_earlier_hold_neither_exempts_such_a_run_nor_ends_by_itself(
 ):
     shop.deploy("bad", remind={})
     shop.tocsin("job pause shop/remind --hold --until 2027-01-01T00:30:30Z")
-    await shop.client.trigger("shop/remind", args={"who": "fails"})
+    await shop.client.trigger("shop/remind", args={"who": "fails"}, ignore_pause=True)
     await shop.cluster.advance(1)
     shop.stop()
     shop.deploy("good", remind={"max_attempts": 1})

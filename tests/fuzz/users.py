@@ -132,7 +132,9 @@ def remove(s):
 def pause(s, job=None):
     if (job := job or s.some_job()) and (settled := s.settled(job)):
         how = s.chance(0.7), *_pause_end(s), s.pick(*m.PauseCause)
-        s.apply(c.PauseJob(s.key(), *seen(job), "why", *settled, *how, s.state.index % 5 == 0))
+        command = c.PauseJob(s.key(), *seen(job), "why", *settled, *how, s.state.index % 5 == 0)
+        holds_triggers = s.state.schema >= schemas.HOLDS_TRIGGERS and s.state.index % 3 == 0
+        s.apply(replace(command, holds_triggers=holds_triggers))
 
 
 def _pause_end(s):
@@ -221,6 +223,7 @@ def _trigger(s, job):
         calling_run=_calling_run(s, job, key) if keep_unfinished else "",
         is_restored=s.state.schema >= schemas.MARKS_KEYS and s.chance(0.15),
         if_unknown=s.state.index % 2 == 0,
+        ignores_pause=s.state.schema >= schemas.HOLDS_TRIGGERS and s.state.index % 4 == 0,
     )
 
 

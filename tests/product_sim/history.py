@@ -90,6 +90,7 @@ class History:
                 self._job_stored(record)
         for life in self.jobs.values():
             life.hold_index = holds.get(life.name, 0)
+            life.holds_triggers = life.name in holds and state.pauses[life.name].holds_triggers
             if life.name in holds and (until_ms := state.pauses[life.name].until_ms):
                 life.pause_ends.add(until_ms)
         self._sim.check("entry_applied")

@@ -30,6 +30,7 @@ class Life:
         self.pause_ends = set()  # every `until` that its pauses have had
         self.hold_index = 0  # of the entry that began the hold
         self.holds_timers = False  # the cluster's schema allows it
+        self.holds_triggers = False  # the hold is not one of an earlier release
         self.create_index = self.changed_index = index
 
     def undecided(self, until_ms):
@@ -129,8 +130,10 @@ class Run:
 
     @property
     def is_held(self):
-        """pausing.md: a hold stops all runs but those that are triggered for now during it."""
+        """pausing.md: only `ignore_pause` passes a hold, unless an earlier release began it."""
         root = self.root
+        if self.life.holds_triggers and not getattr(root.request, "ignore_pause", False):
+            return bool(self.life.hold_index)
         is_timer = root.shown.due_time_ms > root.shown.create_time_ms
         is_timer = not root.is_set_for_now if root.set_index else is_timer
         is_exempt = self.is_set_during_hold and not (is_timer and self.life.holds_timers)

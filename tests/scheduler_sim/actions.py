@@ -77,9 +77,9 @@ async def edit(sim, job):
     await sim.client.apply_job(definition(sim, job))
 
 
-async def trigger(sim, job):
+async def trigger(sim, job, *, ignore_pause=False):
     payload = b'{"trigger": %d}' % sim.number() if sim.rng.random() < 0.3 else None
-    await sim.client.trigger(job, payload=payload)
+    await sim.client.trigger(job, payload=payload, ignore_pause=ignore_pause)
 
 
 async def trigger_later(sim, job):
@@ -146,7 +146,7 @@ async def hold_job(sim, job):
     with contextlib.suppress(InvalidArgument):  # `until` passed on the way
         await sim.client.pause_job(job, hold=True, until=until)
     await asyncio.sleep(sim.duration())
-    await trigger(sim, job)
+    await trigger(sim, job, ignore_pause=True)
     if until is None:
         await asyncio.sleep(sim.duration())
         await sim.client.resume_job(job, skip=sim.rng.random() < 0.3)

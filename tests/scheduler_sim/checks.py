@@ -209,6 +209,8 @@ class HeldRunsWait(Check):
         pause = state.pauses.get(run.job)
         if pause and 0 < pause.hold_index < state.index:
             is_exempt = run.cause is Cause.TRIGGER and run.create_index >= pause.hold_index
+            if pause.holds_triggers:
+                is_exempt = is_exempt and run.origin.ignored_hold_index > 0
             assert is_exempt, f"{run.name} was granted during a hold"
         # A parent that a trigger has passed counts only while one of its children runs.
         running = {name.partition("@")[0] for name in state.leases}

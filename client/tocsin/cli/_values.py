@@ -105,7 +105,10 @@ def check_silent(*, silent: bool, until: datetime | None) -> None:
 
 def shown_pause(paused: Job | Queue | NamespacePause) -> str:
     """Such as `paused`, or `paused and held until 2026-11-29T07:00:00Z`."""
-    held = " and held" if getattr(paused, "held", False) else ""
+    held = ""
+    if isinstance(paused, Job) and paused.held:
+        stops_all = paused.holds_triggers or paused.retired
+        held = " and held" if stops_all else " and held (except triggers for now)"
     until = f" until {shown_instant(paused.resume_time)}" if paused.resume_time else ""
     return f"paused{held}{until}{', silent' if paused.silent else ''}"
 

@@ -479,7 +479,8 @@ def test(ctx: click.Context, settings: Settings, /, *, name: str, wait_timeout: 
             _output.note(missing)
         for warning in stranded_warnings(found):
             _output.note(f"warning: {warning}")
-        started, limit_s = client.trigger(name), wait_timeout.total_seconds()
+        started = client.trigger(name, ignore_pause=True)
+        limit_s = wait_timeout.total_seconds()
         try:
             run = client.wait_run(started.name, limit_s, progress=FailedAttempts().note)
         except WaitTimeout:

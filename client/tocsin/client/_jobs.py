@@ -395,12 +395,12 @@ class JobCalls(RunCalls):
         paused_by: PauseCause | str = PauseCause.PERSON,
         request_id: str | None = None,
     ) -> Job:
-        """Pauses a job. Nothing starts except a trigger for now, and running attempts continue.
+        """Pauses a job. Nothing starts until the resume, and running attempts continue.
 
         Args:
             note: Why the job is paused. At most 256 characters.
-            hold: If False, stop only the schedule, so that waiting runs, timers, retries and runs
-                created by `after` still start. That does not end an earlier hold.
+            hold: If False, stop only the schedule, so that triggers, waiting runs, timers, retries
+                and runs created by `after` still start. That does not end an earlier hold.
             until: When the job resumes by itself, in the next 366 days.
             silent: Send no notifications about the job during the pause, and afterwards only the
                 problems that remain. Needs `until`.
@@ -420,6 +420,7 @@ class JobCalls(RunCalls):
             name=to_name(name),
             note=note,
             hold=hold,
+            hold_triggers=hold,
             resume_time=pause_end(until),
             silent=silent,
             paused_by=to_enum(queue_pb2.PauseCause, PauseCause(paused_by)),
@@ -466,8 +467,11 @@ class JobCalls(RunCalls):
         keep_existing: bool = False,
         keep_unfinished: bool = False,
         again: bool = False,
+        ignore_pause: bool = False,
     ) -> AsyncTriggeredRun:
-        """Creates a run, even if the job is paused. Call `wait` on the result for its outcome.
+        """Creates a run. Call `wait` on the result for its outcome.
+
+        If the job is paused, the run waits for the resume, and is returned with `held` set.
 
         Concurrent triggers share one stream to the leader, and each gets its own result. A
         handler's failure is not raised here; `wait(check=True)` raises it as `RunFailed`.
@@ -495,6 +499,8 @@ class JobCalls(RunCalls):
                 call's time. A handler's own run is not kept, so it can trigger its successor.
             again: Run even though the job has undone times with the same parts or date. That can
                 repeat work, and they stay listed; `repair_undone` finishes them.
+            ignore_pause: Start this run although the job is paused, for example to try a fix. Not
+                with `at`, `delay`, `keep_existing` or `keep_unfinished`.
 
         Raises:
             NotFound: The job does not exist. If `reason` is `RUN_NOT_FOUND`, the request ID has
@@ -543,6 +549,8 @@ class JobCalls(RunCalls):
             request.only.extend(to_only(only))
         if again:
             request.again = True
+        if ignore_pause:
+            request.ignore_pause = True
         put_key(request, key, keep_existing=keep_existing, keep_unfinished=keep_unfinished)
         if keep_unfinished:
             request.calling_run = calling_run()

@@ -30,6 +30,14 @@ BATCH_MAX = 1_000  # jobs or triggers
 # Up to this many schedules are parsed, so that a batch gets the node's error for that job alone.
 SCHEDULES_PARSED_MAX = 100
 
+# In gRPC, an absent flag is false, which is the harmful choice for these. JSON can tell the two
+# apart, so an absent one gets the value that the command line sends.
+_TRUE_IF_ABSENT = {
+    job_pb2.PauseJobRequest.DESCRIPTOR: ("hold", "hold_triggers"),
+    job_pb2.DeleteJobRequest.DESCRIPTOR: ("keep_archived_runs",),
+    job_pb2.CountLossesRequest.DESCRIPTOR: ("keep_archived_runs",),
+}
+
 _EVENT_KIND = run_pb2.EventKind.DESCRIPTOR
 _JOB = job_pb2.Job.DESCRIPTOR
 _APPLY = job_pb2.ApplyJobsRequest.DESCRIPTOR
@@ -156,6 +164,8 @@ def _message(document: object, kind: Descriptor, path: str) -> dict[str, Any]:
         if key != field.name and document.get(field.name, document[key]) != document[key]:
             raise _invalid(join(path, key), f"is repeated as {field.name}")
         if (value := document.get(key)) is None:
+            if field.name in _TRUE_IF_ABSENT.get(kind, ()):
+                result[key] = True
             continue
         name = join(path, field.json_name)
         if isinstance(value, list) and openapi.is_list(kind, field):

@@ -28,10 +28,15 @@ def _values(sim, job):
     return values
 
 
-async def trigger(sim, job, delay=None):
+async def trigger(sim, job, delay=None, *, ignore_pause=False):
     payload = b'{"trigger": %d}' % sim.number() if sim.rng.random() < 0.2 else None
     return await sim.user_of(job).trigger(
-        job, payload=payload, params=_values(sim, job), delay=delay, again=delay is None
+        job,
+        payload=payload,
+        params=_values(sim, job),
+        delay=delay,
+        again=delay is None,
+        ignore_pause=ignore_pause,
     )
 
 

@@ -188,7 +188,7 @@ async def correction(episode, rng):
     await episode.call("pause_job", episode.name, hold=True)
     corrected = replace(episode.job(overlap_policy=rng.choice(LOSSLESS)), payload=b'{"fixed": 1}')
     await episode.call("apply_job", corrected)
-    await episode.await_outcome(await episode.trigger(), "succeeded")
+    await episode.await_outcome(await episode.trigger(ignore_pause=True), "succeeded")
     await episode.call("resume_job", episode.name, skip=True)
     for run in failed:  # A variation may have hidden the run from its team.
         await episode.sim.clients["admin"].reschedule_run(run, delay=0)

@@ -207,3 +207,11 @@ async def test_a_retried_handler_triggers_once_with_the_workers_credential(teams
             await serving
             worker._use_client(None)
     assert sorted(sent) == [1, 2, 3, 4, 5, 7]
+
+
+async def test_a_handler_cannot_start_a_run_during_a_pause(teams):
+    handler = await Handler.start(teams)
+    error = await handler.caller.error(
+        "TriggerJob", metadata=claim(handler.lease), name="red/receipt", ignore_pause=True
+    )
+    assert "to start a run during a pause" in error.message

@@ -78,6 +78,11 @@ def needed_by(client: Client, name: str) -> list[str]:
     help="Run even though undone times have the same parts or date. That can repeat work.",
 )
 @click.option(
+    "--ignore-pause",
+    is_flag=True,
+    help="Start this run although the job is paused, for example to try a fix.",
+)
+@click.option(
     "--payload",
     type=PAYLOAD,
     metavar="JSON|@FILE",
@@ -132,6 +137,7 @@ def trigger(
     env: Mapping[str, str],
     only: tuple[str, ...],
     again: bool,
+    ignore_pause: bool,
     payload: bytes | None,
     at: datetime | RelativeTime | None,
     delay: timedelta | None,
@@ -166,6 +172,12 @@ def trigger(
         raise click.UsageError("give --keep-existing or --keep-unfinished, not both")
     if at is not None and delay is not None:
         raise click.UsageError("give --at or --delay, not both")
+    is_timer = at is not None or delay is not None
+    if ignore_pause and (is_timer or keep_existing or keep_unfinished):
+        raise click.UsageError(
+            "--ignore-pause starts a new run now, so omit --at, --delay, --keep-existing and "
+            "--keep-unfinished"
+        )
     at, delay = _due_time.time_or_delay(at, delay)
     with settings.client() as client:
         arguments = {}
@@ -195,6 +207,7 @@ def trigger(
                 keep_existing=keep_existing,
                 keep_unfinished=keep_unfinished,
                 again=again,
+                ignore_pause=ignore_pause,
             )
         if run.repeated:
             _output.note(
@@ -215,8 +228,9 @@ def trigger(
                 f"warning: this run {run.state_reason}; a repair runs that one first, so if both "
                 "do the same work, dismiss one of them"
             )
+        if run.held:
+            _output.note(_waits_for_resume(run, is_timer=is_timer))
         _due_time.warn_if_past(at, run)
-        is_timer = at is not None or delay is not None
         shows_due_time = run.state is RunState.PENDING if run.kept else is_timer
         if run.due_time and not run.end_time and shows_due_time:
             _output.note(f"due at {shown_instant(run.due_time)}")
@@ -238,3 +252,11 @@ def trigger(
     )
     if wait:
         ctx.exit(exit_code(run))
+
+
+def _waits_for_resume(run: Run, *, is_timer: bool) -> str:
+    warning = f"warning: job {run.job} is paused, so this run does not start before it is resumed"
+    if is_timer:
+        return warning
+    # A second trigger would do the work twice, so the advice first cancels this run.
+    return f"{warning}; to run it now, cancel it, and trigger the job with --ignore-pause"

@@ -25,8 +25,8 @@ _names = click.argument(
 @click.option(
     "--hold/--schedule-only",
     default=True,
-    help="Also hold waiting runs, timers, retries and runs created by --after, or let them start.  "
-    "[default: hold]",
+    help="Also hold triggers, waiting runs, timers, retries and runs created by --after, or let "
+    "them start.  [default: hold]",
 )
 @until_option
 @silent_option
@@ -45,7 +45,8 @@ def pause(
 ) -> None:
     """Pause jobs, in the order given, stopping at the first error.
 
-    Nothing starts until the resume, except a trigger for now. Running attempts continue.
+    Nothing starts until the resume, and running attempts continue. Triggers are accepted, and wait.
+    To start one run during the pause, use `tocsin job trigger --ignore-pause`.
 
     \b
     Examples:
@@ -135,6 +136,8 @@ def _after_pause(job: Job, *, hold: bool) -> Iterator[str]:
         return
     if not hold:
         yield "--schedule-only was ignored, because only a resume ends a hold"
+    elif not job.holds_triggers:
+        yield "warning: a trigger for now still starts; pause again after finalizing the upgrade"
     if job.held_run_count:
         yield f"holding {_counted(job.held_run_count, 'waiting run')}"
     if others := job.active_run_count - job.held_run_count:

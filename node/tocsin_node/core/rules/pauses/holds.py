@@ -1,7 +1,10 @@
 """Holds: pauses that also keep a job's waiting runs from starting.
 
-A trigger for now during a hold is exempt, and may "pass" (start ahead of) the held runs. A job's
-"active" runs are those that are leased or waiting for a retry.
+A hold stops every run, because a job that is only triggered has no other kind. To try a fix, a
+person can exempt one new run. It may "pass" (start ahead of) the held runs. A job's "active" runs
+are those that are leased or waiting for a retry.
+
+A hold without `holds_triggers`, as earlier releases stored it, exempts every trigger for now.
 
 `state.pauses` has a record for each paused job, except for a plain pause from before schema 8.
 Callers first test whether it is empty, so a cluster without pauses does no extra work.
@@ -74,8 +77,7 @@ def is_retired(state: State, job: str) -> bool:
 def is_held(state: State, run: Run) -> bool:
     """Whether a run is kept from starting by a hold: a job's pause that also stops waiting runs.
 
-    A run that was triggered for now during the hold is exempt, unless the job is retired.
-    A timer is not exempt.
+    An exemption is for one hold, so a later hold stops that run too. A retired job exempts none.
     """
     pause = state.pauses.get(run.job)
     if pause is None or not pause.hold_index:
@@ -83,6 +85,8 @@ def is_held(state: State, run: Run) -> bool:
     if is_retired(state, run.job):
         return True
     origin = _origin(state, run)
+    if pause.holds_triggers:
+        return origin.ignored_hold_index != pause.hold_index
     if origin.cause is not Cause.TRIGGER or not _is_set_during(origin, pause):
         return True
     is_for_now = origin.is_for_now if origin.set_index else not origin.is_deferred
@@ -158,6 +162,7 @@ def set_pause(
     cause: PauseCause | None,
     *,
     hold: bool,
+    spares_triggers: bool = False,
     until_ms: int = 0,
     is_automatic: bool = False,
     own: tuple[bool, int] | None = None,
@@ -167,6 +172,7 @@ def set_pause(
     Args:
         hold: whether the pause also keeps waiting runs from starting. False does not undo an
             earlier True; only resuming the job does.
+        spares_triggers: a trigger for now passes the hold, unless an earlier one holds it.
         until_ms: when the pause ends, or 0 if it lasts until the job is resumed.
     """
     pause = replace(pause_of(state, job), until_ms=until_ms, own=own)
@@ -174,6 +180,8 @@ def set_pause(
         pause = replace(pause, cause=cause, is_automatic=is_automatic)
     if hold and not pause.hold_index:
         pause = replace(pause, hold_index=state.index)
+    if hold and not spares_triggers and state.schema >= schemas.HOLDS_TRIGGERS:
+        pause = replace(pause, holds_triggers=True)
     if pause != Pause(job):
         state.put_pause(pause)
     else:

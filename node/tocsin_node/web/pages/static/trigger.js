@@ -23,7 +23,8 @@ function bodyOf(form) {
     else args.push(`${JSON.stringify(name)}: ${dataset.kind === "json" ? value : JSON.stringify(value)}`);
   }
   const again = Boolean($("[name=again]:checked", form));
-  return { name: form.dataset.job, params, env, only, again, args: args.length ? `{${args.join(", ")}}` : "" };
+  const ignorePause = Boolean($("[name=ignorePause]:checked", form));
+  return { name: form.dataset.job, params, env, only, again, ignorePause, args: args.length ? `{${args.join(", ")}}` : "" };
 }
 
 // The text itself is sent, because parsing would round large integers.
