@@ -129,6 +129,17 @@ async def test_each_edit_computes_the_delay_again(shop):
     assert shop.seen() == [("report", "same", "")]
 
 
+async def test_an_edit_of_the_calendar_computes_the_delay_again(shop):
+    await owe_a_night(shop)
+    await delayed_until(shop, "late", "2027-01-21")
+    shorter = Calendar(name="shop/to-2027-01-21", dates=[CalendarDates("2027-01-01", "2027-01-01")])
+    await shop.client.apply_calendar(shorter)
+    await shop.cluster.advance("22h")
+    assert shop.seen() == []
+    await shop.cluster.advance("1h")
+    assert shop.seen() == [("report", "late", "")]
+
+
 async def test_a_retry_gets_its_backoff_back_when_a_delay_ends(shop):
     shop.deploy("bad", report=NIGHTLY | {"args": {"version": "bad", "who": "fails"}})
     await shop.cluster.advance("1h")

@@ -1475,8 +1475,8 @@ class Completions(_message.Message):
         """For `snooze`: what the run waits for. If it exceeds 4 KiB, only its start and end are kept."""
         signature: _builtins.str
         """For an `error` of the kind `arguments-invalid`: the `tocsin.signature` label that a sync of
-        this worker's code gives the job, or empty if it gives none. If the job has the same, a run
-        from before its last edit is held instead of retried. At most 64 characters are used.
+        this worker's code gives the job, or empty if it gives none. If the job has another, the
+        attempt does not count toward `max_attempts`. At most 64 characters are used.
         """
         @_builtins.property
         def lease(self) -> Global___Lease:

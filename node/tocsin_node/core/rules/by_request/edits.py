@@ -5,7 +5,16 @@ This is apart from following.py, which changes the runs, because the hooks impor
 
 from tocsin_node.core import schemas
 from tocsin_node.core.job_traits import same_for_runs
-from tocsin_node.core.model import Job, JobSpec, Misfit, Overlap, Run, Update, namespace_of
+from tocsin_node.core.model import (
+    Job,
+    JobSpec,
+    Misfit,
+    OnExcluded,
+    Overlap,
+    Run,
+    Update,
+    namespace_of,
+)
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.updates import is_stale
 
@@ -23,6 +32,15 @@ def job_edited(state: State, job: Job, spec: JobSpec) -> None:
     """Precedes a new version of a job, which has the definition `spec`."""
     if state.schema >= schemas.RUNS_FOLLOW_EDITS and not same_for_runs(job.spec, spec):
         begin(state, job, state.index, is_rollback=is_rolling_back(state, job.name))
+
+
+def calendars_edited(state: State, job: Job, template: JobSpec) -> None:
+    """Precedes any new version of a job. An edit of a calendar can change the delays of runs."""
+    old = job.template
+    if state.schema < schemas.RECOMPUTES_DELAYS or old.on_excluded is not OnExcluded.NEXT:
+        return
+    if old.exclusions == template.exclusions and old.calendars != template.calendars:
+        begin(state, job, state.index, is_rollback=False)
 
 
 def begin(state: State, job: Job, version: int, *, is_rollback: bool) -> None:
