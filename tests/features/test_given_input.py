@@ -7,6 +7,7 @@ import pytest
 from tests.support.deploys import shop  # noqa: F401
 from tocsin import Worker
 from tocsin.calendar import Calendar, CalendarDates
+from tocsin.errors import InvalidArgument
 
 # ruff: noqa: F811
 
@@ -40,11 +41,13 @@ async def test_a_large_input_keeps_its_arguments_and_takes_the_jobs_new_ones(sho
     assert orders == [{"lines": LINES, "currency": "JPY", "url": "new"}]
 
 
-async def test_unreadable_input_is_held_and_never_gets_a_default(shop, orders):
+async def test_unreadable_input_is_held_or_refused_and_never_gets_a_default(shop, orders):
     payload = b'{"currency": "JPY", "rate": Infinity}'
     await deploy(shop)
     await shop.client.trigger("shop/order", payload=payload, delay="1h")
     await deploy(shop, params={"currency": "EUR"})
+    with pytest.raises(InvalidArgument, match="valid JSON"):
+        await shop.client.trigger("shop/order", payload=payload)
     await shop.cluster.advance("2h")
     assert (orders, [row.kind for row in await shop.client.list_undone("shop/")]) == ([], ["held"])
     await deploy(shop)
@@ -55,9 +58,10 @@ async def test_arguments_from_before_and_during_a_bad_deploy_outlast_its_rollbac
     await deploy(shop)
     await shop.client.trigger("shop/order", args={"code": "007"}, delay="1h")
     await deploy(shop, params={"code": {"type": "integer"}})
+    await shop.client.trigger("shop/order", args={"code": "008"}, delay="1h")
     await deploy(shop)
     await shop.cluster.advance("1h")
-    assert orders == [{"code": "007"}]
+    assert orders == [{"code": "007"}, {"code": "008"}]
 
 
 async def test_a_declared_function_gets_a_removed_parameter_as_an_argument(shop):

@@ -16,7 +16,7 @@ from tocsin.workers import shell_payload
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 from tocsin_node.admission import run_days
 from tocsin_node.admission.errors import Violations
-from tocsin_node.core import dates
+from tocsin_node.core import dates, payloads
 from tocsin_node.core.model import Extra, JobSpec, Param, Run
 from tocsin_node.planning import days
 from tocsin_node.schedule import BadSchedule, load_zone
@@ -165,16 +165,23 @@ def take_arguments(
     *,
     field: str,
     faults: Violations,
-) -> bytes:
-    """Moves each argument that has a parameter's name to `texts`, and returns the other arguments.
+) -> tuple[bytes, bytes]:
+    """Moves each argument that has a parameter's name to `texts`.
+
+    Returns the other arguments, and the trigger's own that have moved; see `Origin.taken_args`.
 
     Args:
         from_job: the arguments that the caller only copied from its idea of the job. They give way
             to a parameter's value or default.
     """
     if not spec.params or spec.handler in rules.BUILT_IN_HANDLERS:
-        return payload
-    arguments = _object(payload) or {}
+        return payload, b""
+    arguments = _object(payload or b"{}")
+    if arguments is None:
+        if not payloads.is_opaque(payload):  # A default could override one of its arguments.
+            faults.add(field, "the job has parameters, so its arguments must be valid JSON")
+        return payload, b""
+    taken = {}
     named = [param for param in spec.params if param.name in arguments]
     for param in named:
         name, raw = param.name, arguments.pop(param.name)
@@ -188,7 +195,10 @@ def take_arguments(
             continue
         if texts.setdefault(name, text) != text:
             faults.add(field, f"{name} has different values as an argument and as a parameter")
-    return msgspec.json.encode(arguments) if named else payload
+        if name not in from_job:
+            taken[name] = raw
+    others = msgspec.json.encode(arguments) if named else payload
+    return others, msgspec.json.encode(taken) if taken else b""
 
 
 def _object(data: bytes) -> dict[str, msgspec.Raw] | None:

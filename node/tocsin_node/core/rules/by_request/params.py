@@ -15,9 +15,6 @@ from tocsin_node.core.rules.policies import order
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.state import State
 
-BUILT_IN_HANDLERS = given.BUILT_IN_HANDLERS
-given_arguments = rewritten_input.given_arguments
-
 
 def cannot_change_definition(state: State, run: Run) -> Reason | None:
     """Why a run cannot switch to its job's current definition; None if it can.
