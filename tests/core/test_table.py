@@ -176,6 +176,7 @@ CancelKey, another key             | = | = | = | = | = | = | = | =
 SetAside, of no withheld run       | = | = | = | = | = | = | = | =
 RenewChain, without a fixed delay  | = | = | = | = | = | = | = | =
 EraseHistory | `JOB_NOT_FOUND` | `JOB_NOT_FOUND` | `JOB_NOT_FOUND` | `JOB_NOT_FOUND` | `JOB_NOT_FOUND` | `JOB_NOT_FOUND` | `JOB_NOT_FOUND` | `JOB_NOT_FOUND`
+KeepLostJob | = | = | = | = | = | = | = | =
 SkipHandled | `STALE_PLAN` | CANCELLED | `STALE_PLAN` | `STALE_PLAN` | CANCELLED | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
 DismissFailures                    | = | = | = | = | = | = | = | =
 BeginRepair, of no time            | = | = | = | = | = | = | = | =
@@ -607,6 +608,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "SetAside, of no withheld run": lambda m: c.SetAside(FIRST),
     "RenewChain, without a fixed delay": lambda m: c.RenewChain(NAME),
     "EraseHistory": lambda m: c.EraseHistory(m.request(), NAME),
+    "KeepLostJob": lambda m: c.KeepLostJob(NAME, 1),
     "SkipHandled": lambda m: c.SkipHandled(m.request(), NAME, *seen(m), plan(m), runs=(FIRST,)),
     "DismissFailures": lambda m: c.DismissFailures(m.request(), NAME, None, None),
     "BeginRepair, of no time": lambda m: c.BeginRepair(

@@ -112,6 +112,8 @@ def delete(s):
         is_new = s.state.schema >= c.EraseHistory.schema
         version, cancels = s.pick(0, job.version), s.chance(0.9)
         s.apply(c.DeleteJob(s.key(), job.name, version, cancels, is_new and s.chance(0.6)))
+        if s.state.schema >= c.KeepLostJob.schema and s.state.index % 2:
+            s.apply(c.KeepLostJob(job.name, job.uid - 1))
         if is_new and s.chance(0.4):
             name = s.pick(job.name, job.name.partition("/")[0] + "/")
             s.apply(c.EraseHistory(s.key(), name))

@@ -110,6 +110,7 @@ def commands_about_a(change):
         c.EraseUnlisted(JOB),
         c.SetAside(RUN),
         c.EraseHistory(KEY, JOB),
+        c.KeepLostJob(JOB, 1),
         c.SkipHandled(KEY, JOB, 1, 1, 0, c.Plan(0, None, None)),
         c.BeginBackfill(KEY, JOB, 1, 0, 1, 1, 1),
         c.BeginRepair(KEY, 0, 1, 1, (RerunJob(OTHER, 1, b""), RerunJob(JOB, 1, b""))),

@@ -79,6 +79,22 @@ def gone_jobs(database: Database, status: int, after: Removed) -> list[Removed]:
     return [Removed(*row) for row in rows]
 
 
+def lifetimes(database: Database, jobs: list[Removed]) -> list[tuple[int, int]]:
+    """When each job was created, and last changed or deleted. Zeros if it has no definition."""
+    query = (
+        "SELECT ifnull(min(create_ms), 0), ifnull(max(time_ms), 0) FROM definitions "
+        "WHERE job = ? AND uid = ?"
+    )
+    return [database.sql.execute(query, (job.name, job.uid)).fetchone() for job in jobs]
+
+
+def reopen(database: Database, jobs: list[Removed]) -> None:
+    """Makes deleted jobs undecided again."""
+    with database.transaction() as sql:
+        for job in jobs:
+            mark_gone(sql, job.name, job.uid, job.time_ms)
+
+
 def keep(database: Database, jobs: list[Removed]) -> None:
     with database.transaction() as sql:
         sql.executemany(

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
-from itertools import islice, product
+from itertools import batched, islice, product
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -15,10 +15,13 @@ from tocsin_node.archive.database import KEPT, SWEPT, UNDECIDED
 from tocsin_node.archive.entries import Entry
 from tocsin_node.archive.records import Batch, Contents, Cursor, Damage, Page, Span, Unavailable
 from tocsin_node.core.access import Offboarding
+from tocsin_node.core.command import KeepLostJob
 from tocsin_node.core.model import namespace_of
+from tocsin_node.core.rules.recovery import lost_jobs
 from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.state import Edit
+from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import keep_running
@@ -29,6 +32,8 @@ COMPARE_EVERY_MS = 3_600_000
 COMPACT_EVERY_MS = 30_000
 SHARD_SKEW_MS = 60_000  # the cluster times of two shards differ by less
 RUNS_AT_ONCE = 2_000
+RECORDED_AT_ONCE = 500  # lost jobs in one proposal
+LOST = -1  # the fate of a job that a restore has lost, until the leader has recorded it
 
 log = logging.getLogger("tocsin_node.archive")
 
@@ -128,7 +133,8 @@ class Upkeep:
             records = removed.rows(list(removed.by_namespace))
             while part := list(islice(records, removing.STEP_ROWS)):
                 # The file may have a job's runs without its deletion, and must know it to erase it.
-                await archive.change(removing.keep, [r for r in part if not r.name.endswith("/")])
+                kept = [each for each in part if not (each.name.endswith("/") or each.is_erased)]
+                await archive.change(removing.keep, kept)
                 for erasure in (each for each in part if each.name.endswith("/")):
                     while await archive.change(removing.erase, erasure):
                         pass
@@ -140,23 +146,51 @@ class Upkeep:
     async def _sweep(self, status: int) -> None:
         archive, after = self._archive, Removed("", 0, -1)
         while jobs := await archive.change(removing.gone_jobs, status, after):
-            fates: dict[int, list[Removed]] = {UNDECIDED: [], SWEPT: [], KEPT: []}
+            fates: dict[int, list[Removed]] = {UNDECIDED: [], SWEPT: [], KEPT: [], LOST: []}
+            lost = await self._lost_among(jobs)
             async for part in TimeSlice(self._replica.clock).parts(jobs):
                 for job in part:
-                    fates[self._fate(job)].append(job)
+                    fates[self._fate(job, is_lost=job in lost)].append(job)
+            if status == KEPT and fates[LOST]:  # Each pass looks only at the undecided jobs.
+                await archive.change(removing.reopen, fates[LOST])
+            await self._record(fates[LOST])
             if status != KEPT and fates[KEPT]:
                 await archive.change(removing.keep, fates[KEPT])
             after, left = jobs[-1], fates[SWEPT]
             while left:
                 left = await archive.change(removing.sweep, left)
 
-    def _fate(self, gone: Removed) -> int:
+    async def _lost_among(self, jobs: list[Removed]) -> set[Removed]:
+        """The jobs that are newer than the backup from which the cluster was restored."""
+        if self._replica.state.restored is None:
+            return set()
+        lifetimes = await self._archive.change(removing.lifetimes, jobs)
+        state = self._replica.state
+        return {
+            job
+            for job, (create_ms, last_change_ms) in zip(jobs, lifetimes, strict=True)
+            if lost_jobs.is_lost(state, create_ms=create_ms, last_change_ms=last_change_ms)
+        }
+
+    async def _record(self, lost: list[Removed]) -> None:
+        """Only the leader can. After a failure, the next pass finds the same jobs."""
+        replica = self._replica
+        is_possible = replica.state.schema >= KeepLostJob.schema and replica.state.removed.has_room
+        if not (lost and is_possible and replica.engine.is_serving):
+            return
+        with contextlib.suppress(RaftError):
+            for part in batched(lost, RECORDED_AT_ONCE, strict=False):
+                await replica.execute_many([KeepLostJob(job.name, job.uid) for job in part])
+
+    def _fate(self, gone: Removed, *, is_lost: bool) -> int:
         """Only the owner decides, once it has applied the deletion. The file can be ahead of it."""
         state = self._replica.state
         if not state.sharding.owns(namespace_of(gone.name)) or state.time_ms < gone.time_ms:
             return UNDECIDED
         if (job := state.job(gone.name)) is not None and job.uid == gone.uid:
             return UNDECIDED  # This is so until the deletion is applied, or if a restore undid it.
+        if is_lost and not lost_jobs.is_decided(state, gone.name, gone.uid):
+            return LOST
         return KEPT if state.removed.keeps(gone.name, gone.uid) else SWEPT
 
     def _limits(self) -> tuple[int, int]:

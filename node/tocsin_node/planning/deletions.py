@@ -15,7 +15,8 @@ DELETED = "deleted"  # stands in for the ledger's reason, for a time in a gap
 def latest(state: State, name: str) -> Removed | None:
     """The record of a job's latest deletion, unless that job was an earlier team's."""
     # Before schema 11, only a deletion that kept its archived runs left a record.
-    records = (*state.deleted_schedules.of(name), *state.removed.of(name)[-1:])
+    kept = [each for each in state.removed.of(name) if not each.is_lost]
+    records = (*state.deleted_schedules.of(name), *kept[-1:])
     found = max(records, key=lambda each: each.time_ms, default=None)
     return None if found is None or state.access.is_earlier(name, found.time_ms) else found
 

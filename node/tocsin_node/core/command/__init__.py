@@ -72,6 +72,7 @@ from tocsin_node.core.command.jobs import (
     DeleteJob,
     EraseHistory,
     Fire,
+    KeepLostJob,
     PauseJob,
     RaiseAlert,
     RaiseOverdue,

@@ -75,6 +75,15 @@ class EraseHistory(Command, frozen=True, tag=177):
     name: str
 
 
+class KeepLostJob(Command, frozen=True, tag=270):
+    """Keeps the archived runs of a job that a restore has lost; see rules/recovery/lost_jobs.py."""
+
+    schema: ClassVar[int] = 14
+
+    name: str
+    uid: int
+
+
 class PauseJob(Command, frozen=True, tag=5):
     """Pauses a job. `decisions` cover the times that came due before the pause."""
 

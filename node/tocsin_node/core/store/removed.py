@@ -4,6 +4,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Annotated
 
+from msgspec.structs import replace
+
 from tocsin_node.core.compat import Since
 from tocsin_node.core.model import JobSpec, Record, namespace_of
 
@@ -39,6 +41,9 @@ class Removed(Record, frozen=True):
     dated: Annotated[JobSpec | None, Since(14)] = None
     # Its days are decided from here on. That precedes its creation if it had been deleted before.
     dated_since_ms: Annotated[int, Since(14)] = 0
+    # These two are only in `State.removed`; see rules/recovery/lost_jobs.py.
+    is_lost: Annotated[bool, Since(14)] = False  # It was not deleted, but lost in a restore.
+    is_erased: Annotated[bool, Since(14)] = False  # Its runs have been erased since.
 
 
 class RemovedJobs:
@@ -49,8 +54,16 @@ class RemovedJobs:
         self.count = 0
         self.change_count = 0  # lets the archive notice a change
 
+    @property
+    def has_room(self) -> bool:
+        return self.count < REMOVED_MAX
+
     def of(self, name: str) -> tuple[Removed, ...]:
-        return self.by_namespace.get(namespace_of(name), {}).get(name, ())
+        records = self._with_erased(name)
+        return records and tuple(each for each in records if not each.is_erased)
+
+    def knows(self, job: str, uid: int) -> bool:
+        return any(each.uid == uid for each in self._with_erased(job))
 
     def keeps(self, job: str, uid: int) -> bool:
         return any(each.uid == uid for each in self.of(job))
@@ -60,7 +73,7 @@ class RemovedJobs:
             yield from chain.from_iterable(list(self.by_namespace.get(namespace, {}).values()))
 
     def put(self, record: Removed) -> None:
-        self._set(record.name, (*self.of(record.name), record))
+        self._set(record.name, (*self._with_erased(record.name), record))
 
     def add(self, record: Removed) -> None:
         """As `put`. At the bound, the namespace with the most names loses its oldest record."""
@@ -68,7 +81,7 @@ class RemovedJobs:
         if self.count > REMOVED_MAX:
             _, largest = max((len(names), each) for each, names in self.by_namespace.items())
             oldest = next(iter(self.by_namespace[largest]))
-            self._set(oldest, self.of(oldest)[1:])
+            self._set(oldest, self._with_erased(oldest)[1:])
 
     def drop(self, name: str) -> None:
         """Forgets a job, or everything in `namespace/`."""
@@ -76,7 +89,11 @@ class RemovedJobs:
             self.count -= sum(map(len, self.by_namespace.pop(namespace_of(name), {}).values()))
             self.change_count += 1
         elif self.of(name):
-            self._set(name, ())
+            lost = (each for each in self._with_erased(name) if each.is_lost)
+            self._set(name, tuple(replace(each, is_erased=True) for each in lost))
+
+    def _with_erased(self, name: str) -> tuple[Removed, ...]:
+        return self.by_namespace.get(namespace_of(name), {}).get(name, ())
 
     def _set(self, name: str, records: tuple[Removed, ...]) -> None:
         names = self.by_namespace.setdefault(namespace := namespace_of(name), {})

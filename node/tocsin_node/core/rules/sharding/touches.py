@@ -62,6 +62,7 @@ NAMES: dict[type, _Names] = {
         *(c.Fire, c.SettleJob, c.ReplanJob, c.ReplanZones, c.RaiseAlert, c.RaiseOverdue),
         *(c.SetCalendar, c.DeleteCalendar, c.RescheduleRun, c.DismissFailures, c.CancelKey),
         *(c.UpdateRuns, c.ReconcileRuns, c.SkipHandled, c.EraseHistory, c.RenewChain),
+        c.KeepLostJob,
         *(c.RepairRuns, c.DismissRuns, c.FollowEdit, c.EraseUnlisted),
     ),
     **_rows(
