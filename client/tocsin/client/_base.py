@@ -12,6 +12,7 @@ from tocsin._team import own_namespace
 from tocsin._transport.channel import Router, Unary
 from tocsin._transport.directory import pinned
 from tocsin.client._filter_warnings import warn_of_job_name, why_empty
+from tocsin.client._names import to_parent
 from tocsin.errors import ApiError, FailedPrecondition, NotAllowed, NotFound
 from tocsin.v1 import access_pb2, cluster_pb2, job_pb2
 
@@ -84,7 +85,7 @@ class ServiceCalls:
         A namespace that is merely empty stays one, because the caller may delete what it lists.
         """
         if not name or "/" in name or self._has_exact_parents or not self._pool.caller.token():
-            return name
+            return to_parent(name)
         jobs = job_pb2.ListJobsRequest(parent=name, page_size=1, stale_ok=True)
         try:
             await self._pool.call(lambda s: s.jobs.ListJobs, jobs, within=self.timeout)

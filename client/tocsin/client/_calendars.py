@@ -7,6 +7,7 @@ from tocsin import _convert
 from tocsin._transport.retry import new_request_id
 from tocsin.calendar import Calendar, CalendarApplied, CalendarPreview
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
+from tocsin.client._names import to_parent
 from tocsin.v1 import calendar_pb2
 
 
@@ -78,7 +79,7 @@ class CalendarCalls(ServiceCalls):
     ) -> AsyncIterator[Calendar]:
         """Iterates by name over the calendars of the namespace `parent`, or of all namespaces."""
         request = calendar_pb2.ListCalendarsRequest(
-            parent=parent, page_size=PAGE_SIZE, stale_ok=stale_ok
+            parent=to_parent(parent), page_size=PAGE_SIZE, stale_ok=stale_ok
         )
         async for page in self._pages(lambda s: s.calendars.ListCalendars, request):
             for calendar in page.calendars:

@@ -11,7 +11,7 @@ from tocsin._convert.reader import read, read_optional
 from tocsin._items import items
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
-from tocsin.client._names import to_name
+from tocsin.client._names import to_name, to_parent
 from tocsin.types import ArchiveReach, Job, JobChange, Losses
 from tocsin.v1 import job_pb2
 
@@ -53,7 +53,7 @@ class HistoryCalls(ServiceCalls):
                 `ARCHIVE_INCOMPLETE` if the answer could be wrong or incomplete.
         """
         request = job_pb2.ListJobsAsOfRequest(
-            parent=to_name(parent), time=_convert.timestamp(time), page_size=PAGE_SIZE
+            parent=to_parent(parent), time=_convert.timestamp(time), page_size=PAGE_SIZE
         )
         pages = self._pages(lambda s: s.jobs.ListJobsAsOf, request)
         return [_convert.from_job(job) async for page in pages for job in page.jobs]

@@ -8,3 +8,11 @@ def to_name(name: str) -> str:
         advice = f"; pass {job!r}" if isinstance(job, str) else ""
         raise TypeError(f"expected the name of a job, not the function {own}{advice}")
     return name
+
+
+def to_parent(name: str) -> str:
+    """The API's parent for a job or a namespace, which users also write as `NAMESPACE/`.
+
+    A lone slash stays invalid, because an empty parent means every namespace.
+    """
+    return to_name(name).removesuffix("/") or name

@@ -9,7 +9,7 @@ from tocsin._items import items
 from tocsin._transport.retry import request_id_or_new
 from tocsin.calendar import OnExcluded
 from tocsin.client._base import ServiceCalls
-from tocsin.client._names import to_name
+from tocsin.client._names import to_name, to_parent
 from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import (
     Backfill,
@@ -117,7 +117,7 @@ class OccurrenceCalls(ServiceCalls):
             [('default/report', 0)]
         """
         audits: dict[str, JobAudit] = {}
-        request = job_pb2.AuditJobsRequest(parent=parent, stale_ok=stale_ok)
+        request = job_pb2.AuditJobsRequest(parent=to_parent(parent), stale_ok=stale_ok)
         if from_time is not None:
             request.from_time.CopyFrom(_convert.timestamp(from_time))
         if to_time is not None:

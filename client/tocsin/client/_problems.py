@@ -6,6 +6,7 @@ from typing import TypeVar
 from tocsin import _convert
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import ServiceCalls
+from tocsin.client._names import to_parent
 from tocsin.diagnostics import ProblemGroup, SetupWarning
 from tocsin.errors import Unavailable
 from tocsin.types import Reconciliation, UndoneWork
@@ -74,7 +75,7 @@ class ProblemCalls(ServiceCalls):
             >>> [group.problem.message for group in client.list_problems()]
             ['queue default is paused']
         """
-        request = job_pb2.ListProblemsRequest(parent=parent, stale_ok=stale_ok)
+        request = job_pb2.ListProblemsRequest(parent=to_parent(parent), stale_ok=stale_ok)
         found: job_pb2.ListProblemsResponse = await _finished(
             lambda: self._pool.call(lambda s: s.jobs.ListProblems, request, within=self.timeout)
         )
@@ -94,7 +95,9 @@ class ProblemCalls(ServiceCalls):
             []
         """
         wanted = [kinds] if isinstance(kinds, str) else kinds
-        request = job_pb2.ListWarningsRequest(parent=parent, kinds=wanted, stale_ok=stale_ok)
+        request = job_pb2.ListWarningsRequest(
+            parent=to_parent(parent), kinds=wanted, stale_ok=stale_ok
+        )
         found: job_pb2.ListWarningsResponse = await _finished(
             lambda: self._pool.call(lambda s: s.jobs.ListWarnings, request, within=self.timeout)
         )
@@ -110,7 +113,7 @@ class ProblemCalls(ServiceCalls):
         cancels no triggered run.
 
         Args:
-            parent: A namespace, or a job as `namespace/job`.
+            parent: A namespace, as `pay` or `pay/`, or a job as `namespace/job`.
             validate_only: Return the plan without changing anything.
 
         Raises:
@@ -121,7 +124,9 @@ class ProblemCalls(ServiceCalls):
             ()
         """
         request = job_pb2.ReconcileRunsRequest(
-            parent=parent, request_id=request_id_or_new(request_id), validate_only=validate_only
+            parent=to_parent(parent),
+            request_id=request_id_or_new(request_id),
+            validate_only=validate_only,
         )
         while True:
             done = await self._pool.call(

@@ -16,7 +16,7 @@ from tocsin.client._base import PAGE_SIZE
 from tocsin.client._batch_errors import check_items
 from tocsin.client._filter_warnings import why_empty
 from tocsin.client._history import report_reach
-from tocsin.client._names import to_name
+from tocsin.client._names import to_name, to_parent
 from tocsin.client._workers import WorkerCalls
 from tocsin.errors import (
     DeadlineExceeded,
@@ -149,7 +149,7 @@ class RunCalls(WorkerCalls):
 
         def request() -> run_pb2.WatchRunsRequest:
             return run_pb2.WatchRunsRequest(
-                parent=to_name(parent), filter=filter, from_revision=revision
+                parent=to_parent(parent), filter=filter, from_revision=revision
             )
 
         while True:
@@ -428,7 +428,7 @@ class RunCalls(WorkerCalls):
         """
         request = run_pb2.CancelRunsRequest(
             filter=filter,
-            parent=to_name(parent),
+            parent=to_parent(parent),
             reason=reason,
             validate_only=validate_only,
             request_id=request_id or new_request_id(),
@@ -466,7 +466,7 @@ class RunCalls(WorkerCalls):
             current_definition=current_definition,
             ignore_needs=ignore_needs,
             include_cancelled_keys=include_cancelled_keys,
-            parent=to_name(parent),
+            parent=to_parent(parent),
             validate_only=validate_only,
             request_id=request_id or new_request_id(),
         )
