@@ -218,7 +218,10 @@ def test_commands_on_a_cluster(real, tmp_path):
     assert "--through 2020-12-24" in done.stderr
     done = tocsin(f"{backfill} --through 2020-12-24")
     assert done.stdout == "would run 7 occurrences\n"
-    assert done.stderr == "the last occurrence included is 2020-12-24 02:00:00Z\n"
+    assert done.stderr.splitlines() == [
+        "the last occurrence included is 2020-12-24 02:00:00Z",
+        "warning: these runs get new idempotency keys, so they repeat any finished work",
+    ]
 
     client.apply_job("ops/idle", handler="h")
     client.cancel_runs([client.trigger("ops/daily").name])

@@ -64,14 +64,16 @@ async def test_the_run_is_left_out_until_both_inputs_are_backfilled(etl):
     assert "default/mail is left out" in plan.notes[1]
     assert await etl.days("orders") == DAYS
     assert await etl.days("publish") == await etl.days("mail") == []
-    assert not (await etl.backfill("visits")).notes
+    (note,) = (await etl.backfill("visits")).notes
+    assert "new idempotency keys" in note
     assert await etl.days("publish") == await etl.days("mail") == DAYS
 
 
 async def test_the_second_backfill_need_not_wait_for_the_first(etl):
     etl.failing.add(("orders", 20))
     await etl.backfill("orders")
-    assert not (await etl.backfill("visits")).notes
+    (note,) = (await etl.backfill("visits")).notes
+    assert "new idempotency keys" in note
     await etl.cluster.serve(etl.worker)
     assert await etl.days("publish") == [day for day in DAYS if day != 20]
     etl.failing.clear()

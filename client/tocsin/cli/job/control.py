@@ -150,9 +150,10 @@ def trigger(
 ) -> None:
     """Run a job now or later, regardless of its schedule, and print the run.
 
-    The run has new idempotency keys, and runs every part of a job that has parts. A trigger is
-    therefore refused while the job has undone times with the same parts or date, unless it has
-    other input or --again. To finish work that failed, use `tocsin job repair`.
+    The run has new idempotency keys, and runs every part of a job that has parts, except those
+    that were dismissed for its day. A trigger is therefore refused while the job has undone times
+    with the same parts or date, unless it has other input or --again. To finish work that failed,
+    use `tocsin job repair`.
 
     \b
     Examples:
@@ -227,6 +228,13 @@ def trigger(
             _output.note(
                 f"warning: this run {run.state_reason}; a repair runs that one first, so if both "
                 "do the same work, dismiss one of them"
+            )
+        if again and not (run.repeated or run.kept):
+            _output.note("note: this run has new idempotency keys, so it repeats any finished work")
+        if run.left_out_parts:
+            _output.note(
+                f"note: this run leaves out {', '.join(run.left_out_parts)}, dismissed for that "
+                "day; to run such a part, name it with --only"
             )
         if run.held:
             _output.note(_waits_for_resume(run, is_timer=is_timer))

@@ -265,6 +265,8 @@ class AdvanceParent(Command, frozen=True, tag=105):
     schema: ClassVar[int] = 6
 
     run: str
+    # These parts get no child, and count as dismissed; see planning/dismissed_parts.py.
+    left_out: Annotated[tuple[str, ...], Since(14)] = ()
 
 
 class SetAside(Command, frozen=True, tag=179):

@@ -111,6 +111,7 @@ async def run(view: View) -> Response:
         offered=undone_buttons.of_run(found, stuck),
         stuck=stuck,
         open_parts=_open_parts(found),
+        run_anyway=_run_anyway(found),
         key_term=key_term(found.key),
         job=job,
         has_dependants=has_dependants,
@@ -118,6 +119,17 @@ async def run(view: View) -> Response:
         selected=selected,
         work=work,
     )
+
+
+def _run_anyway(run: run_pb2.Run) -> str:
+    """The question before a dismissed run is retried, with the note and the parts that it runs."""
+    note = next((each.note for each in run.dismissals if not each.part), "")
+    question = f"This run was dismissed ({note})" if note else "This run was dismissed"
+    question += ", so its work may have been done by hand, or may not be wanted."
+    if parts := _open_parts(run):
+        is_complete = len(parts) >= run.children.failed_count + run.children.cancelled_count
+        question += f" A retry runs {', '.join(parts)}{'' if is_complete else ' and more'}."
+    return f"{question} Run it anyway?"
 
 
 def _open_parts(run: run_pb2.Run) -> list[str]:

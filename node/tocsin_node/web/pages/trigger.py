@@ -39,7 +39,7 @@ async def form(view: View) -> Response:
         "trigger",
         job=job,
         stored=stored_of(view, job, runs),
-        has_dates=any(param.HasField("today_zone") for param in job.params),
+        has_dates=_has_dates(job),
         arguments_warning=_arguments_warning(job, runs),
         warning=" ".join(filter(None, (_parts_warning(job), _undone_warning(job, has_undone)))),
         partial_warning=_undone_warning(job, has_undone),
@@ -92,10 +92,17 @@ def _is_on_demand(job: job_pb2.Job) -> bool:
 def _parts_warning(job: job_pb2.Job) -> str:
     if not job.HasField("parts"):
         return ""
-    return (
+    warning = (
         f"A trigger runs all parts of {job.name} again, with new idempotency keys, so parts that "
         "have succeeded repeat their work."
     )
+    if _has_dates(job):
+        return f"{warning} Only parts that were dismissed for its day are left out."
+    return warning
+
+
+def _has_dates(job: job_pb2.Job) -> bool:
+    return any(param.HasField("today_zone") for param in job.params)
 
 
 def _undone_warning(job: job_pb2.Job, has_undone: bool | None) -> str:

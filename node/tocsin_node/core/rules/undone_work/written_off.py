@@ -17,6 +17,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import WriteOff
 
 RECORDS_MAX = 50  # of one job
+OLDER_PARTS_MAX = 1_000  # dismissed parts in a job's older records; a part counts once for each run
 
 
 def has_run(state: State, run: Run) -> bool:
@@ -79,7 +80,25 @@ def record(
     if state.schema < schemas.FINAL_DISMISSALS:
         return
     new = WriteOff(state.time_ms, _author(state, request), note, runs, part, from_ms, to_ms)
-    state.write_offs[job] = (*state.write_offs.get(job, ()), new)[-RECORDS_MAX:]
+    records = *state.write_offs.get(job, ()), new
+    kept = records[-RECORDS_MAX:]
+    if state.schema >= schemas.REMEMBERS_DISMISSED_PARTS:
+        kept = *_of_parts(records[:-RECORDS_MAX]), *kept
+    state.write_offs[job] = kept
+
+
+def _of_parts(older: tuple[WriteOff, ...]) -> list[WriteOff]:
+    """The newest records of parts. They stay longer, because new runs leave those parts out."""
+    kept = []
+    room = OLDER_PARTS_MAX
+    for each in reversed(older):
+        if not each.part:
+            continue
+        room -= len(each.runs)
+        if room < 0:
+            break
+        kept.append(each)
+    return kept[::-1]
 
 
 def _author(state: State, request: RequestKey) -> str:
