@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+from tocsin._scripts import CRONTAB_LABEL
 from tocsin.types import Job
 
 APP_LABEL = "tocsin.app"  # Its value is the application that owns the job.
@@ -39,4 +40,5 @@ def owned(job: Job, *, is_new: bool = False) -> Job:
 
 def owner_label(job: Job) -> tuple[str, str] | None:
     """The label that names an owner other than job files. Jobs from before 0.6.0 may lack it."""
-    return next(((k, job.labels[k]) for k in (APP_LABEL, OWNER_LABEL) if job.labels.get(k)), None)
+    keys = APP_LABEL, OWNER_LABEL, CRONTAB_LABEL
+    return next(((key, job.labels[key]) for key in keys if job.labels.get(key)), None)

@@ -113,7 +113,7 @@ def test_a_first_run_without_its_input(team):
     assert "give it a later start" in printed
     team.follow(printed, "job backfill")
     team.runs()
-    assert "warning" not in team.deploy("c", every="24h", start=from_now(3600), needs=["a"])
+    assert "warning" not in team.deploy("c", "c", every="24h", start=from_now(3600), needs=["a"])
 
 
 @pytest.mark.parametrize("version", ["fails", "snoozes"])

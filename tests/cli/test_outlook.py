@@ -61,7 +61,7 @@ def deploy(team, command="apply", code=0, **keys):
 @pytest.mark.slow
 async def test_a_job_that_will_not_run(team, before, command, after, why):
     await team.client.create_calendar(Calendar(name="off", crons=["30 * * * *"]))
-    deploy(team, job="up", **HOURLY)
+    deploy(team, job="up", args={"step": "up"}, **HOURLY)
     if before:
         deploy(team, **before)
     await team.cluster.advance(HOUR_S)

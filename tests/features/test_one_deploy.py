@@ -309,3 +309,116 @@ def test_a_crontab_import_counts_the_jobs_that_it_retires(team, dry_run, summary
     output = team.invoke(cli, shlex.split(line), f"{DAILY} /bin/echo tidy\n").output
     data, _ = json.JSONDecoder().raw_decode(output, output.index("{"))
     assert (data["noLongerInFile"], data["atStake"][load]["timerCount"]) == ([load], 1)
+
+
+def tocsin(team, line, stdin=None):
+    return team.invoke(cli, shlex.split(line), stdin)
+
+
+def bill(name, **changes):
+    return json.dumps({"job": f"shop/{name}", "cron": DAILY, "command": "./bill"} | changes)
+
+
+@pytest.mark.parametrize("command", ["apply", "apply --dry-run", "diff"])
+@pytest.mark.parametrize("is_rollback", [False, True])
+def test_a_job_that_is_renamed_without_a_prune_is_refused(team, command, is_rollback):
+    assert tocsin(team, "job apply -f -", bill("bill")).is_accepted
+    if is_rollback:
+        team.client.pause_queue("shop", kind="NAMESPACE")
+    deployed = tocsin(team, f"job {command} -f -", bill("charge", max_attempts=9))
+    assert not deployed.is_accepted
+    assert "is new, but has the schedule, queue and work of shop/bill" in deployed.output
+    assert set(team.stored()) == {"shop/bill"}
+
+
+@pytest.mark.parametrize(
+    ("options", "changes"),
+    [
+        ("--force", {}),
+        ("", {"cron": HOURLY}),
+        ("", {"queue": "eu"}),
+        ("", {"command": "./bill eu"}),
+        ("", {"job": "staging/bill"}),
+    ],
+)
+def test_a_second_job_is_stored_if_it_differs_or_is_forced(team, options, changes):
+    assert tocsin(team, "job apply -f -", bill("bill")).is_accepted
+    assert tocsin(team, f"job apply -f - {options}", bill("charge", **changes)).is_accepted
+    assert len(team.stored()) == 2
+
+
+def test_a_job_that_is_renamed_in_a_sync_without_a_prune_is_refused(team):
+    def release(name):
+        worker = Worker(app="shop", namespace="shop")
+        worker.job(name, cron=DAILY, handler="bill")(lambda: None)
+        return worker
+
+    release("bill").sync(team.client)
+    with pytest.raises(SyncError, match=r'would run twice.*name="bill"'):
+        release("charge").sync(team.client, prune=False)
+    assert set(team.stored()) == {"shop/bill"}
+
+
+@pytest.mark.parametrize("edit", [f"{HOURLY} /bin/echo bill", f"{DAILY} /bin/echo charge"])
+@pytest.mark.parametrize("options", ["", "--dry-run", "--partial"])
+def test_an_edited_crontab_line_is_refused_without_a_prune(team, edit, options):
+    line = "crontab import - --tz UTC --namespace shop"
+    assert tocsin(team, line, f"{DAILY} /bin/echo bill\n5 5 * * * /bin/echo tidy\n").is_accepted
+    before = team.stored()
+    deployed = tocsin(team, f"{line} {options}", f"{edit}\n")
+    assert not deployed.is_accepted
+    assert team.stored() == before
+    first, _, removed = deployed.output.partition("--prune, which removes: ")
+    assert "--prefix" in first
+    assert set(removed.split()) == set(before)
+    assert tocsin(team, f"{line} --prune", f"{edit}\n").is_accepted
+    assert len(team.stored()) == 1
+
+
+def test_a_prune_of_files_leaves_the_jobs_of_a_crontab(team):
+    team.crontab({"rates": HOURLY}, dry_run=False)
+    rates = team.name_of("rates")
+    deployed = team.apply({"backup": DAILY}, dry_run=False)
+    assert deployed.lines("note", "leaves these to the crontab stdin")
+    assert set(team.stored()) == {rates, "shop/backup"}
+
+
+def test_a_prune_of_a_crontab_leaves_a_job_that_was_handed_over(team):
+    team.crontab({"rates": HOURLY, "tidy": DAILY}, dry_run=False)
+    before = set(team.stored())
+    tocsin(team, f"job update {team.name_of('rates')} --label tocsin.owner=user")
+    assert team.crontab({"tidy": DAILY}, dry_run=False).is_accepted
+    assert set(team.stored()) == before
+
+
+@pytest.mark.parametrize("fault", ["missing", "loop"])
+@pytest.mark.parametrize(
+    ("line", "name", "text"),
+    [
+        ("job apply -f jobs --recursive --yes", "report.yaml", bill("report", cron=HOURLY)),
+        ("crontab import jobs --tz UTC", "report", f"{HOURLY} root /bin/echo report\n"),
+    ],
+    ids=["files", "crontab"],
+)
+def test_a_prune_fails_on_a_link_that_it_cannot_follow(team, fault, line, name, text):
+    """A loop stands for any error, because root may enter every folder."""
+    target = Path("billing")
+    if name.endswith(".yaml"):
+        target.mkdir()
+        (target / "bill.yaml").write_text(bill("bill"))
+    else:
+        target.write_text(f"{DAILY} root /bin/echo bill\n")
+    Path("jobs").mkdir()
+    Path("jobs", name).write_text(text)
+    Path("jobs/billing").symlink_to("../billing")
+    line += " --namespace shop --prune"
+    assert tocsin(team, line).is_accepted
+    before = team.stored()
+    target.rename("elsewhere")
+    if fault == "loop":
+        target.symlink_to("billing")
+    deployed = tocsin(team, line)
+    assert not deployed.is_accepted
+    assert "cannot read jobs/billing" in deployed.output
+    assert team.stored() == before
+    assert len(before) == 2

@@ -149,7 +149,7 @@ def test_a_local_interval_keeps_its_time_across_dst(run, client):
 
 
 def test_commands_that_store_a_schedule_explain_it(run):
-    files = {"a.yaml": "{job: b, handler: h, cron: '0 0 9 ? * 2-6'}"}
+    files = {"a.yaml": "{job: b, handler: g, cron: '0 0 9 ? * 2-6'}"}
     create = "create a --handler h --cron '0 0 9 ? * 2-6'"
     for command in (create, "update a --priority 1", "validate -f a.yaml", "apply -f a.yaml"):
         notes = run(f"job {command}", files).stderr

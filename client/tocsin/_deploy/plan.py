@@ -9,6 +9,7 @@ A source takes these steps:
 
     plan = plan_jobs(client, source, documents, answers)
     plan_removals(client, plan, gone)                       if it prunes
+    plan_leftovers(plan, stored)                            unless it is forced
     ...                                                     stop unless `plan.is_accepted`
     outcome = predict(plan)                                 in a dry run, and otherwise
     outcome = finish(client, plan, store(plan))             (both are in outcome.py)
@@ -18,8 +19,8 @@ conditionally, files go in batches, and a crontab import undoes a partial store.
 the checks that need what only it has, such as the signatures of an application's functions.
 
 To add a check, write a function that adds to the plan's `refusals`, `warnings` or `notes`, and call
-it from `plan_jobs` or `plan_removals`. A deploy can have 100,000 jobs, so call the cluster only
-about those that the check concerns. A check that could block a rollback asks `plan.rollbacks`.
+it from one of these steps. A deploy can have 100,000 jobs, so call the cluster only about those
+that the check concerns. A check that could block a rollback asks `plan.rollbacks`.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -28,6 +29,7 @@ from dataclasses import dataclass, field, replace
 
 from tocsin._deploy import mistakes, removals
 from tocsin._deploy.batches import result_of
+from tocsin._deploy.doubles import Double, with_same_work
 from tocsin._deploy.outlook import Outlooks
 from tocsin._deploy.owners import DEPLOYS, is_paused_by_a_person, is_retired, kept_line
 from tocsin._deploy.rollbacks import Rollbacks
@@ -57,6 +59,9 @@ class Source:
         renamed: The advice in the refusal of a likely rename, for the old job's full name. If there
             is a `cause`, it ends with the option that waives the refusal, whose effect follows.
             With None, a new job is never taken for a renamed one.
+        doubles: Pairs new jobs with the stored ones that they were probably meant to replace.
+        doubled: The refusal for those pairs, if the stored jobs would stay. With None, that is
+            allowed.
         starts_workers: The workers of its jobs start right after the deploy, so none is missing.
     """
 
@@ -64,6 +69,8 @@ class Source:
     needed: Callable[[str, str], str]
     emptied: Callable[[str, int], str] | None = None
     renamed: Callable[[str], str] | None = None
+    doubles: Callable[[Sequence[Job], Iterable[Job]], Iterable[Double]] = with_same_work
+    doubled: Callable[[Sequence[Double]], str] | None = None
     starts_workers: bool = False
 
 
@@ -294,3 +301,29 @@ def _check_renames(plan: Plan) -> None:
             if plan.source.cause is not None:
                 sentences.append(removals.forced_effect(old, lost))
             plan.refusals.append(". ".join(sentences))
+
+
+# -- the jobs that it neither defines nor removes
+
+
+def plan_leftovers(plan: Plan, stored: Iterable[Job]) -> None:
+    """Refuses a new job that would repeat the work of one that stays.
+
+    A rollback is refused too, because both jobs would run once it is resumed.
+
+    Args:
+        stored: The jobs that a new one may have been meant to replace.
+    """
+    if plan.source.doubled is None:
+        return
+    accounted_for = {document.name for document in plan.documents}
+    accounted_for.update(job.name for job in (*plan.obsolete, *plan.kept))
+    staying = (job for job in stored if job.name not in accounted_for and _may_run_again(job))
+    created = [answer.job for answer in plan.answers.values() if answer.created]
+    if found := list(plan.source.doubles(created, staying)):
+        plan.refusals.append(plan.source.doubled(found))
+
+
+def _may_run_again(job: Job) -> bool:
+    is_over = job.finished and not job.after
+    return not (is_over or is_retired(job, *DEPLOYS))

@@ -11,12 +11,19 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
 
-from tocsin._deploy import retiring
+from tocsin._deploy import doubles, retiring
 from tocsin._deploy.batches import validate_all
 from tocsin._deploy.code import Code, alias_clashes, with_handler_kept
 from tocsin._deploy.other_jobs import OtherJobs
 from tocsin._deploy.outcome import Outcome, finish, predict
-from tocsin._deploy.plan import Plan, Source, emptied_namespaces, plan_jobs, plan_removals
+from tocsin._deploy.plan import (
+    Plan,
+    Source,
+    emptied_namespaces,
+    plan_jobs,
+    plan_leftovers,
+    plan_removals,
+)
 from tocsin._deploy.renames import dev_rename_advice, rename_hints
 from tocsin._deploy.team import duplicates, in_own_namespace, with_queues_kept
 from tocsin._deploy.upstream import resolved
@@ -113,6 +120,8 @@ def _plan(client: Client, code: Code, *, prune: bool, allow_empty: bool, force: 
         declared = {document.name for document in documents}
         gone = [job for name, job in owned.items() if name not in declared]
         plan_removals(client, plan, gone, allow_empty=allow_empty, force=force)
+    if not force:
+        plan_leftovers(plan, owned.values())
     _check_owners(client, plan, code.app, owned)
     _check_aliases(plan, code, owned)
     _check_waiting_runs(client, plan, code, owned, force=force or code.is_for_dev)
@@ -148,12 +157,18 @@ def _source(code: Code, name_option: Callable[[str], str]) -> Source:
             "Python, force=True)"
         )
 
+    def doubled(found: Sequence[doubles.Double]) -> str:
+        _, old = found[0]
+        return f"{doubles.problem(found)}. {renamed(old.name)}"
+
     def renamed_in_dev(old: str) -> str:
         return dev_rename_advice(old, f"keep the job with {name_option(old)}")
 
     if code.is_for_dev:  # No old worker remains to finish the runs of a removed job.
         return Source(cause=None, needed=needed, renamed=renamed_in_dev, starts_workers=True)
-    return Source(cause=PauseCause.SYNC, needed=needed, emptied=emptied, renamed=renamed)
+    return Source(
+        cause=PauseCause.SYNC, needed=needed, emptied=emptied, renamed=renamed, doubled=doubled
+    )
 
 
 def _name_option(client: Client, code: Code, job: str) -> str:

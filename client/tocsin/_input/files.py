@@ -100,7 +100,7 @@ class Listing:
 
     Attributes:
         skipped: subfolders and files that a recursive listing would include.
-        ignored: other entries, such as a README.
+        ignored: other entries, such as a README, or a link whose target is missing.
     """
 
     files: list[str] = field(default_factory=list)
@@ -128,7 +128,7 @@ def list_files(
             continue
         before = len(listing.files)
         folder = Path(name)
-        for path in _walk(folder, set(), unreadable) if recursive else folder_entries(folder):
+        for path in _walk(folder, set(), unreadable) if recursive else _known(folder, unreadable):
             if path.is_dir():
                 group = listing.ignored if path.name.startswith(".") else listing.skipped
             elif path.name.endswith(suffixes):
@@ -156,10 +156,44 @@ def folder_entries(folder: Path) -> list[Path]:
         raise FileError(folder, str(error.strerror)) from error
 
 
+def require_known_type(path: Path) -> None:
+    """Raises FileError unless `is_dir` and `is_file` can be trusted for an entry of a folder.
+
+    Both return False after any error. A folder behind a link that may not be followed would pass
+    for an unrelated file, and a prune would delete its jobs.
+    """
+    try:
+        path.stat()
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        raise FileError(path, str(error.strerror)) from error
+
+
+def require_target(path: Path) -> None:
+    """Raises FileError for a broken link. A prune cannot tell which jobs its target defines."""
+    if path.is_symlink() and not path.exists() and not path.name.startswith("."):
+        raise FileError(path, "the link's target is missing; restore it, or remove the link")
+
+
+def _known(folder: Path, unreadable: Unreadable | None) -> Iterator[Path]:
+    """Yields the entries of a folder. Only a hidden one may have an unknown type."""
+    for path in folder_entries(folder):
+        try:
+            if not path.name.startswith("."):
+                require_known_type(path)
+        except FileError as error:
+            if unreadable is None:
+                raise
+            unreadable(str(path), error.reason)
+        else:
+            yield path
+
+
 def _walk(folder: Path, visited: set[Path], unreadable: Unreadable | None) -> Iterator[Path]:
     """Yields files and hidden folders. Links are followed, and each folder is entered once."""
     visited.add(folder.resolve())
-    for path in folder_entries(folder):
+    for path in _known(folder, unreadable):
         if not path.is_dir() or path.name.startswith("."):
             yield path
         elif path.resolve() not in visited:

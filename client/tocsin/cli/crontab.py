@@ -20,13 +20,22 @@ import click
 
 from tocsin._deploy import plan as deploy
 from tocsin._deploy.batches import validate_all
+from tocsin._deploy.doubles import Double
 from tocsin._deploy.outcome import Outcome, finish, predict
 from tocsin._deploy.owners import DEPLOYS, is_retired
+from tocsin._deploy.removals import newly_removed
 from tocsin._deploy.team import team_jobs, with_queues_kept
 from tocsin._imports.report import LEASE
-from tocsin._input.files import folder_entries, read_text, source_name
+from tocsin._input.files import (
+    folder_entries,
+    read_text,
+    require_known_type,
+    require_target,
+    source_name,
+)
 from tocsin._input.tree import Node
 from tocsin._losses import Losses, kept_suffix, losses_json, suffix, total
+from tocsin._owner_labels import owner_label
 from tocsin._scripts import CRONTAB_LABEL
 from tocsin._specs.job_documents import Document, namespace_of
 from tocsin._specs.job_masking import masked_command
@@ -82,8 +91,25 @@ def _needed(job: str, follower: str) -> str:
     )
 
 
-# An edited line is a new job, and so no rename. `_check_prune` refuses an empty crontab.
-_SOURCE = deploy.Source(cause=PauseCause.PRUNE, needed=_needed)
+def _source(gone: Sequence[Job]) -> deploy.Source:
+    """An edited line is a new job, and so no rename. `_check_prune` refuses an empty crontab.
+
+    Args:
+        gone: The jobs whose lines the files lack.
+    """
+
+    def doubled(found: Sequence[Double]) -> str:
+        """--prefix comes first, because --prune would remove the jobs of another host's file."""
+        new, stored = found[0]
+        removed = " ".join(job.name for job in newly_removed(gone))
+        return (
+            f"{new.name} is new, but has the command or schedule of {stored.name}, whose line is "
+            "gone; both would run. If this is another host's or user's crontab, give it a name "
+            "of its own with --prefix. If you have edited the line, pass --prune, which "
+            + (f"removes: {removed}" if removed else "keeps a job that a person has paused")
+        )
+
+    return deploy.Source(cause=PauseCause.PRUNE, needed=_needed, doubles=edited, doubled=doubled)
 
 
 class WouldRunTwice(BadInput):
@@ -269,7 +295,7 @@ def _implied_namespace(
     namespace = client._own_namespace() or "default"
     for step in steps:
         step.job = replace(step.job, name=f"{namespace}/{step.job.name.partition('/')[2]}")
-    imported = _imported(client, scopes, namespace)
+    imported = _file_labels(_imported(client, scopes, namespace))
     here = {(label, digest_of(name)) for name, label in imported.items()}
     lines = {(step.job.labels[LABEL], digest_of(step.job.name)) for step in steps}
     known_files = {label for label, _ in here & lines}
@@ -277,7 +303,7 @@ def _implied_namespace(
     if not new:
         return namespace
     with collecting(None):  # A shard that does not answer may have them.
-        everywhere = _imported(client, scopes, "")
+        everywhere = _file_labels(_imported(client, scopes, ""))
     for name, label in everywhere.items():
         if (label, digest_of(name)) in new:
             raise BadInput(
@@ -323,27 +349,34 @@ def _plan_deploy(
 ) -> tuple[deploy.Plan, list[str]]:
     """Sets the action of each step. Returns the plan, and the jobs whose lines are gone."""
     stored = _imported(client, scopes, options["namespace"])
-    _keep_names(client, steps, stored, options["namespace"])
+    _keep_names(client, steps, _file_labels(stored), options["namespace"])
     documents = [_document(step) for step in steps]
     documents = with_queues_kept(client, documents, team_jobs(client, documents))
     # An import keeps what cron did, even if that is a known mistake.
     answers = validate_all(
         client, documents, lambda count: None, refused=(InvalidArgument,), refuse_mistakes=False
     )
-    plan = deploy.plan_jobs(client, _SOURCE, documents, answers)
+    defined = {document.name for document in documents}
+    gone = [job for name, job in stored.items() if name not in defined and _is_own(job)]
+    plan = deploy.plan_jobs(client, _source(gone), documents, answers)
     for step, document, result in zip(steps, documents, plan.results, strict=True):
         step.job = document.job
         step.action = _action(result)
         step.why = result.message
-    defined = {document.name for document in documents}
-    gone = [name for name in stored if name not in defined]
     if options["prune"] and plan.is_accepted:
-        jobs = list(map(client.get_job, gone))
-        replaced = edited(jobs, [document.job for document in plan.created()])
-        deploy.plan_removals(client, plan, jobs, replaced=replaced)
+        edits = edited([document.job for document in plan.created()], gone)
+        deploy.plan_removals(client, plan, gone, replaced={old.name for _, old in edits})
     elif options["prune"] and gone:
         plan.warnings.append("no job is pruned, because a refused line may be an edit of its own")
-    return plan, gone
+    if plan.is_accepted or options["partial"]:
+        deploy.plan_leftovers(plan, gone)
+    return plan, [job.name for job in gone]
+
+
+def _is_own(job: Job) -> bool:
+    """Whether an imported job has not been handed over to an application or a user since."""
+    label = owner_label(job)
+    return label is None or label[0] == LABEL
 
 
 def _document(step: _Step) -> Document:
@@ -381,7 +414,7 @@ def _plans(name: str, options: dict[str, Any], *, is_folder: bool) -> list[Plan]
             all_users=all_users,
             is_command=functools.cache(is_command),
         )
-        for file in (_crontabs_in(Path(name)) if is_folder else [name])
+        for file in (_crontabs_in(Path(name), prune=options["prune"]) if is_folder else [name])
     ]
     return [
         replace(plan, problems=(*plan.problems, *path_problems(plan)))
@@ -402,13 +435,17 @@ def _skip_ignored(plan: Plan, *, skip: bool) -> bool:
     return bool(reason) and skip
 
 
-def _crontabs_in(folder: Path) -> list[str]:
+def _crontabs_in(folder: Path, *, prune: bool) -> list[str]:
     if re.search(r"/cron\.(hourly|daily|weekly|monthly|yearly)$", os.path.abspath(folder)):
         raise click.UsageError(f"{folder} holds scripts: import /etc/crontab, which runs them")
     if "/spool/cron" in os.path.abspath(folder):
         raise click.UsageError(f"the files in {folder} have no user field: import each by name")
     files = []
     for path in folder_entries(folder):
+        if _CRON_D_NAME.fullmatch(path.name):
+            require_known_type(path)
+            if prune:
+                require_target(path)
         if not path.is_file():
             _output.note(f"{path}: skipped: not a regular file")
         elif not _CRON_D_NAME.fullmatch(path.name):
@@ -524,13 +561,17 @@ def _action(result: JobResult) -> str:
     return "create" if result.created else "update" if result.changed else "no change"
 
 
-def _imported(client: Client, scopes: Sequence[tuple[str, str]], namespace: str) -> dict[str, str]:
-    """The jobs of earlier imports, each with the label of its file."""
+def _imported(client: Client, scopes: Sequence[tuple[str, str]], namespace: str) -> dict[str, Job]:
+    """The jobs of earlier imports, by name."""
     return {
-        job.name: job.labels.get(LABEL, "")
+        job.name: job
         for key, value in dict.fromkeys(scopes)
         for job in client.list_jobs(namespace, f"label.{key}={value}")
     }
+
+
+def _file_labels(jobs: Mapping[str, Job]) -> dict[str, str]:
+    return {name: job.labels.get(LABEL, "") for name, job in jobs.items()}
 
 
 def _refusals(plans: Sequence[Plan], steps: Sequence[_Step]) -> int:

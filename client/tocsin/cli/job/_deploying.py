@@ -8,13 +8,15 @@ import functools
 from collections.abc import Iterator, Sequence, Set
 from datetime import UTC, datetime
 
+from tocsin._deploy import doubles
 from tocsin._deploy.batches import INVALID_OR_DENIED, refusals, validate_all
 from tocsin._deploy.outcome import Outcome
 from tocsin._deploy.plan import Plan, Source, plan_jobs
 from tocsin._imports.job_files import instant_text
 from tocsin._imports.report import LABEL as IMPORT_LABEL
 from tocsin._input.tree import Fault
-from tocsin._specs.job_documents import BadDocuments, Document
+from tocsin._owner_labels import owner_label
+from tocsin._specs.job_documents import BadDocuments, Document, namespace_of
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _denials, _output, _suggest
 from tocsin.cli._files import BadInput, warn
@@ -23,7 +25,7 @@ from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli.job import _conflicts, _outlook
 from tocsin.errors import ApiError, NotAllowed
 from tocsin.schedule import At
-from tocsin.types import Applied, PauseCause
+from tocsin.types import Applied, Job, PauseCause
 lazy from tocsin.client import Client
 
 PAST_SHOWN = 5  # job names listed in one note
@@ -52,15 +54,35 @@ def _renamed(old: str) -> str:
     )
 
 
-FILES = Source(cause=PauseCause.PRUNE, needed=_needed, emptied=_emptied, renamed=_renamed)
+def _doubled(found: Sequence[doubles.Double]) -> str:
+    _, old = found[0]
+    fix = (
+        f"After a rename, change the name in the file back to {old.name.partition('/')[2]}, or "
+        "remove the old job with --prune"
+    )
+    if owner_label(old):
+        fix = f"To replace that job, first remove it from its source, or delete {old.name}"
+    return f"{doubles.problem(found)}. {fix}. If you need both, pass --force"
+
+
+FILES = Source(
+    cause=PauseCause.PRUNE, needed=_needed, emptied=_emptied, renamed=_renamed, doubled=_doubled
+)
 
 
 def plan_files(client: Client, documents: Sequence[Document], source: Source = FILES) -> Plan:
     return plan_jobs(client, source, documents, _validated(client, documents))
 
 
+def neighbours(client: Client, plan: Plan) -> Iterator[Job]:
+    """The stored jobs of each namespace in which the files add a job that starts by itself."""
+    new = (each.name for each in plan.created() if doubles.starts_by_itself(each.job))
+    for namespace in sorted(set(map(namespace_of, new))):
+        yield from client.list_jobs(namespace)
+
+
 def review(client: Client, plan: Plan) -> None:
-    """Completes and prints the warnings. Raises BadInput if a removal is refused."""
+    """Completes and prints the warnings. Raises BadInput if the plan is refused."""
     if plan.refusals:
         raise BadInput("\n".join(plan.refusals))
     edits = [answer for answer in plan.answers.values() if not answer.created]

@@ -1,6 +1,7 @@
 """`--prune` of `tocsin job apply` and `diff`: its options, its scope and its confirmation."""
 
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Any, TypeVar
 
 import click
@@ -8,11 +9,13 @@ import click
 from tocsin._deploy.outcome import Outcome
 from tocsin._deploy.plan import Plan
 from tocsin._deploy.team import is_bare
+from tocsin._input.files import require_target
 from tocsin._losses import Losses, kept_suffix, suffix, total
 from tocsin._owner_labels import APP_LABEL, owner_label
+from tocsin._scripts import CRONTAB_LABEL
 from tocsin._specs.job_documents import Document
 from tocsin.cli import _complete, _output, _plan
-from tocsin.cli._files import BadInput, list_files, warn
+from tocsin.cli._files import BadInput, file_errors, list_files, warn
 from tocsin.cli._options import labels_callback
 from tocsin.types import Job
 lazy from tocsin.client import Client
@@ -29,7 +32,7 @@ allow_empty_option = click.option(
 force_option = click.option(
     "--force",
     is_flag=True,
-    help="Remove a job although another is created, which looks like a rename.",
+    help="Continue although a new job looks like a renamed one.",
 )
 
 
@@ -53,11 +56,13 @@ def scope_options(function: Function) -> Function:
     all_owners = click.option(
         "--all-owners",
         is_flag=True,
-        help="Also prune applications' jobs, and subscriptions that no file stored.",
+        help="Also prune the jobs of applications and crontabs, and subscriptions that no file "
+        "stored.",
     )
     return namespace(labels(all_owners(allow_empty_option(force_option(function)))))
 
 
+@file_errors()
 def checked_files(
     paths: Sequence[str],
     namespace: str,
@@ -83,6 +88,9 @@ def checked_files(
         raise click.UsageError(
             "--prune would delete the jobs of the skipped files: pass --recursive or name each file"
         )
+    if prune:
+        for name in listing.ignored:
+            require_target(Path(name))
     return listing.files
 
 
@@ -138,7 +146,8 @@ def _leave_to_owners(obsolete: dict[str, Job], selected: Mapping[str, str]) -> N
         if (label := owner_label(job)) and label not in selected.items():
             others.setdefault(label, []).append(obsolete.pop(job.name).name)
     for (key, value), names in others.items():
-        owner = f"the application {value}" if key == APP_LABEL else f"their {value}"
+        kinds = {APP_LABEL: "the application", CRONTAB_LABEL: "the crontab"}
+        owner = f"{kinds.get(key, 'their')} {value}"
         more = f" and {len(names) - NAMES_SHOWN:,} more" if len(names) > NAMES_SHOWN else ""
         _output.note(
             f"note: --prune leaves these to {owner} (label {key}={value}), unless you pass "

@@ -11,7 +11,7 @@ import click
 
 from tocsin._deploy.batches import CHUNK, refusals, store_all
 from tocsin._deploy.outcome import Outcome, finish, predict
-from tocsin._deploy.plan import Plan, document_errors, plan_removals
+from tocsin._deploy.plan import Plan, document_errors, plan_leftovers, plan_removals
 from tocsin._deploy.team import duplicates, in_own_namespace, is_bare, team_jobs, with_queues_kept
 from tocsin._deploy.upstream import resolved
 from tocsin._input.files import source_name
@@ -117,9 +117,9 @@ def apply(
     validated first: if one is invalid or adds a known mistake, nothing is stored. Jobs are stored
     in dependency order, regardless of their order in the files.
 
-    --prune leaves alone the jobs of applications, and subscriptions that no file stored. It retires
-    a job that has unfinished or undone work, until that is done. Applying that job again resumes
-    it. The archived runs of a pruned job are kept until they expire.
+    --prune leaves alone the jobs of applications and crontabs, and subscriptions that no file
+    stored. It retires a job that has unfinished or undone work, until that is done. Applying that
+    job again resumes it. The archived runs of a pruned job are kept until they expire.
 
     \b
     Examples:
@@ -152,6 +152,8 @@ def apply(
                 client, documents, namespace, labels, all_owners=all_owners
             )
             plan_removals(client, plan, gone, allow_empty=allow_empty, force=force)
+        if plan.is_accepted and not force:
+            plan_leftovers(plan, _deploying.neighbours(client, plan))
         _deploying.review(client, plan)
         if fail_on_warning and plan.is_accepted:
             warn(predict(client, plan).warnings)
@@ -276,6 +278,8 @@ def diff(
                 client, documents, namespace, labels, all_owners=all_owners
             )
             plan_removals(client, plan, gone, allow_empty=allow_empty, force=force)
+        if plan.is_accepted and not force:
+            plan_leftovers(plan, _deploying.neighbours(client, plan))
         _deploying.review(client, plan)
         _deploying.require_valid(plan)
         outcome = predict(client, plan)
