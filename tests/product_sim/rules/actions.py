@@ -72,7 +72,12 @@ def send_bad_inputs(sim, rng):
     send_hooks(sim, rng)
 
 
-def _trigger(sim, job, given, as_params=(), *, key="", hours=None):
+def try_one_run(sim, rng):
+    """Rule 4: "You can start one run during a pause by asking for that explicitly." """
+    _trigger(sim, REMIND, {"order": sim.next_order()}, ignores_pause=REMIND in sim.model.paused)
+
+
+def _trigger(sim, job, given, as_params=(), *, key="", hours=None, ignores_pause=False):
     """A timer is due at ten to the hour, when nobody makes a request."""
     now = sim.now()
     at = None
@@ -84,9 +89,11 @@ def _trigger(sim, job, given, as_params=(), *, key="", hours=None):
     work = Work(job, given["order"], "", at or now, given, key=key, is_for_now=at is None)
     work.line = given.get("customer", "")
     work.is_refused = "curency" in given
+    work.ignores_pause = ignores_pause
+    options = {"key": key or None, "at": at} | ({"ignore_pause": True} if ignores_pause else {})
     with sim.calls_deferred():
         try:
-            run = sim.client.trigger(job, args=args, params=params, key=key or None, at=at)
+            run = sim.client.trigger(job, args=args, params=params, **options)
         except NotFound:
             sim.trigger_refused(work)
             return
@@ -280,7 +287,7 @@ def outage(sim, rng):
 GROUPS = (
     (set_timers, set_timers, edit_input),
     (set_timers, set_timers, cancel_key),
-    (set_timers, pause_or_resume),
+    (set_timers, set_timers, pause_or_resume, pause_or_resume, try_one_run),
     (set_timers, remove_or_return),
     (send_hooks, repair, dismiss),
     (misspell_an_argument, edit_description, edit_input),

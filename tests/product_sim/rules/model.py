@@ -45,7 +45,6 @@ class Work:
         key: the key of a timer.
         line: the key under `in_order`.
         is_refused: the function cannot take its arguments.
-        upstream: for a follower, the name under which the day was done.
     """
 
     job: str
@@ -57,7 +56,7 @@ class Work:
     line: str = ""
     is_for_now: bool = False
     is_refused: bool = False
-    upstream: str = ""
+    ignores_pause: bool = False
     state: State = State.OWED
     run: str = ""
     calls: list = field(default_factory=list)
@@ -132,11 +131,11 @@ class Model:
             if work.job == BILL and work.label in self._holidays_met:
                 work.state = State.DROPPABLE
 
-    def _follow(self, day, upstream):
+    def _follow(self, day):
         """The follower owes a day once every part of it has succeeded or was dismissed."""
         states = {work.state for work in self.of(BILL, day)}
         if states <= {State.DONE, State.DECIDED} and not self.of(REPORT, day):
-            self._add(Work(REPORT, day, "", self._now, upstream=upstream))
+            self._add(Work(REPORT, day, "", self._now))
 
     def _add(self, work):
         self.work[work.job, work.label, work.part] = work
@@ -179,7 +178,7 @@ class Model:
 
     def part_dismissed(self, work):
         self.written_off([work])
-        self._follow(work.label, work.calls[-1].job)
+        self._follow(work.label)
 
     def skipped(self, job):
         """`resume --skip` drops the times that wait. The listed ones can still be repaired."""
@@ -210,11 +209,12 @@ class Model:
 
     def started(self, call):
         self.pass_to(call.time)
-        if {call.job, call.job.partition("/")[0]} & self.paused:
+        work = self._work_of(call)
+        is_held = call.job in self.paused and not (work and work.ignores_pause)
+        if is_held or call.job.partition("/")[0] in self.paused:
             self._report(4, f"{call.run} has started during a pause")
         if call.part == LISTING:
             return
-        work = self._work_of(call)
         if work is None:
             self._report(1, f"{call.run} is called for {call.label}, which nobody asked for")
             return
@@ -233,7 +233,7 @@ class Model:
             return
         work.state = State.DONE
         if work.job == BILL:
-            self._follow(work.label, call.job)
+            self._follow(work.label)
 
     def _work_of(self, call):
         """After its hour or zone has moved, a day can start before the new schedule has it."""

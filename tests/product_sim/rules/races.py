@@ -138,8 +138,9 @@ class Races(simulation.Simulation):
 
     async def _delete_and_create(self, job):
         await self._read_ends(job)
+        uid = (await self.client.get_job(job)).uid
         await asyncio.sleep(self._until_due())
-        absence = SimpleNamespace(start=self.now(), end=None)
+        absence = SimpleNamespace(uid=uid, start=self.now(), end=None)
         self.note(f"delete {job}")
         await self.client.delete_job(job, cancel_active_runs=True)
         await asyncio.sleep(self.rng.choice((0, self._until_due())))
@@ -181,11 +182,13 @@ class Races(simulation.Simulation):
 
     def _had_earlier_run(self, job, time):
         """A run whose end nobody has read had ended when its job returned."""
-        called = {ctx.nominal_time for ctx in self.history.starts if ctx.job == job}
-        for earlier in (each for each in called if each < time):
-            returns = (each.end for each in self._absences[job] if each.end >= earlier)
-            end = self._ends[job].get(earlier) or min(returns, default=earlier)
-            if end >= time:
+        returns = {str(each.uid): each.end for each in self._absences[job]}
+        for call in self.history.starts:
+            if call.job != job or call.nominal_time >= time:
+                continue
+            uid = call.idempotency_key.rpartition("#")[2]
+            end = self._ends[job].get(call.nominal_time) or returns.get(uid)
+            if end and end >= time:
                 return True
         return False
 
