@@ -1,6 +1,7 @@
-"""A failed run of a job that sets `in_order` holds its key until it is repaired or dismissed."""
+"""A failed run of an `in_order` job holds its key until it is repaired or dismissed."""
 
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 from msgspec import structs
@@ -8,12 +9,14 @@ from msgspec import structs
 from tests.features.test_in_order import JOB, KEY, MINUTE, PARAMS, Bank
 from tests.features.test_later import HOUR, NOW
 from tocsin import InvalidArgument, Job, Notify, Permanent
+from tocsin._specs.job_diff import difference_lines
 from tocsin._specs.job_documents import read_documents
 from tocsin._specs.job_words import document_of, dumped
 from tocsin.cli.job.undone import _why
 from tocsin.errors import Overloaded
 from tocsin.testing import Cluster
 from tocsin.types import OverlapPolicy
+from tocsin_node.admission import in_order
 from tocsin_node.core import machine
 from tocsin_node.core.snapshot import restore, snapshot
 
@@ -100,10 +103,45 @@ async def test_a_cancelled_repair_still_holds_the_key(bank):
     assert bank.numbers("acme") == [0, 0, 0, 1, 2]
 
 
-@pytest.mark.parametrize("fields", [{"hold_key": False}, {"overlap": None}])
-async def test_a_key_continues_if_the_job_says_so_or_only_implies_the_policy(bank, fields):
-    await fail_first(bank, **fields)
+@pytest.mark.parametrize("overlap", ["in_order", None])
+async def test_a_key_continues_if_the_job_says_so(bank, overlap):
+    await fail_first(bank, overlap=overlap, hold_key=False)
     assert bank.numbers("acme") == [0, 1, 2]
+
+
+async def test_a_key_is_held_if_the_job_only_implies_the_policy(bank):
+    await fail_first(bank, overlap=None)
+    assert bank.numbers("acme") == [0]
+
+
+@pytest.mark.parametrize("schedule", [{}, {"cron": "0 1 * * *"}])
+async def test_the_policy_means_the_same_whether_it_is_written_or_inferred(bank, schedule):
+    fields = {"handler": "post", "params": {"account": "a"}, "concurrency_key": KEY, **schedule}
+
+    async def settings(**overlap):
+        job = (await bank.client.apply_job(JOB, **fields, **overlap, validate_only=True)).job
+        policies = job.overlap_policy, job.misfire_policy, job.effective_latest_only
+        return *policies, job.hold_key, job.retry_policy
+
+    assert await settings() == await settings(overlap="in_order")
+
+
+async def store_as_0_10(bank, fields):
+    """Stores a job whose key implies the policy, which gave it no other setting."""
+    with patch.object(in_order, "SETTINGS", ()):
+        return (await bank.client.apply_job(JOB, **fields)).job
+
+
+async def test_a_stored_job_holds_its_keys_from_the_deploy_whose_diff_says_so(bank):
+    fields = {"handler": "post", "params": PARAMS, "concurrency_key": KEY}
+    stored = await store_as_0_10(bank, fields)
+
+    edited = (await bank.client.apply_job(replace(stored, description="new"))).job
+    assert (edited.hold_key, edited.retry_policy.max_attempts) == (None, 3)
+
+    deployed = (await bank.client.apply_job(JOB, **fields, description="new")).job
+    assert difference_lines(edited, deployed)[-1].startswith("  (a failed run now holds its key")
+    assert (deployed.hold_key, deployed.retry_policy.max_attempts) == (True, 10)
 
 
 @pytest.mark.slow
@@ -193,12 +231,11 @@ async def export_and_apply(client, *, is_full):
 @pytest.mark.parametrize("is_earlier", [False, True])
 @pytest.mark.parametrize("is_full", [False, True])
 async def test_an_export_keeps_a_job_that_does_not_hold_its_keys(bank, is_earlier, is_full):
-    """The job is from an earlier release, or its key only implies the policy."""
-    fields = {"handler": "post", "params": PARAMS, "concurrency_key": KEY}
-    job = (await bank.client.apply_job(JOB, **fields, validate_only=True)).job
-    await bank.client.apply_job(
-        replace(job, inferred=(), has_earlier_defaults=True) if is_earlier else job
-    )
+    """The job is from before 0.10.0, or that release inferred its policy."""
+    job = await store_as_0_10(bank, {"handler": "post", "params": PARAMS, "concurrency_key": KEY})
+    if is_earlier:
+        await bank.client.delete_job(JOB)
+        await bank.client.apply_job(replace(job, inferred=(), has_earlier_defaults=True, etag=""))
 
     job = await export_and_apply(bank.client, is_full=is_full)
 

@@ -24,8 +24,8 @@ async def bank():
 @pytest.mark.parametrize("command_runs", [2, 100])
 async def test_a_repair_keeps_the_order_of_jobs_that_share_a_key(bank, monkeypatch, command_runs):
     monkeypatch.setattr(_repair_undone, "COMMAND_RUNS", command_runs)
-    await bank.start(overlap=None)
-    await bank.define(REFUND, overlap=None)
+    await bank.start(hold_key=False)
+    await bank.define(REFUND, hold_key=False)
     jobs_by_account = {"a": [REFUND, JOB, REFUND], "b": [JOB, REFUND, JOB], "c": [REFUND, JOB, JOB]}
     for account, jobs in jobs_by_account.items():
         for number, job in enumerate(jobs):
@@ -54,7 +54,7 @@ class Hours:
             self.done.append(context.nominal_time)
 
         await self.bank.c.serve(worker)
-        await self.bank.define(overlap=None, **HOURLY, **fields)
+        await self.bank.define(hold_key=False, **HOURLY, **fields)
 
 
 @pytest.mark.parametrize("count", [19, 30])
@@ -74,7 +74,7 @@ async def test_a_repair_runs_evicted_times_before_later_ones(bank, count, by_per
 
 
 async def test_a_repair_runs_skipped_times_before_later_failed_ones(bank):
-    await bank.define(overlap=None, start_deadline="1m", **HOURLY)
+    await bank.define(hold_key=False, start_deadline="1m", **HOURLY)
     await bank.c.advance(15 * HOUR + 2 * MINUTE)
     hours = Hours(bank)
     await hours.start(start_deadline="1m")

@@ -36,6 +36,8 @@ class Change:
                 lines.append("  (paused applies only to a new job; use tocsin job pause or resume)")
             if key == "latest_only" and after == "False" and not self.created:
                 lines.append("  (every time must succeed: a later success settles no failed one)")
+            if key == "hold_key" and after == "True" and not self.created:
+                lines.append("  (a failed run now holds its key until it is repaired or dismissed)")
         before_times, after_times = self.times
         gone = [time for time in before_times if time not in after_times]
         new = [time for time in after_times if time not in before_times]

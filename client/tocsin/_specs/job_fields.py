@@ -539,7 +539,7 @@ ATTRIBUTE_FIELDS = (
         "With in_order, whether a failed run holds its concurrency key until it is repaired or "
         "dismissed.",
         attribute="hold_key",
-        default="yes, if the job sets --overlap in_order itself",
+        default="yes",
     ),
     Field(
         "latest_only",

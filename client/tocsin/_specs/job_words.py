@@ -68,9 +68,8 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
     for key in _chosen_policies(job):
         usual.pop(key, None)
     left_out = {each.setting for each in job.inferred if each.reason or defaults is not None}
-    names_order = job.overlap_policy is OverlapPolicy.IN_ORDER and "overlap" not in left_out
-    if names_order and job.uid and job.hold_key is None:
-        # The stored job holds no keys, but one from a file that names this policy would.
+    if job.overlap_policy is OverlapPolicy.IN_ORDER and job.uid and job.hold_key is None:
+        # The stored job holds no keys, but one from a file would.
         job = replace(job, hold_key=False)
     written = {
         key: value

@@ -329,7 +329,7 @@ class Job:
             1,000. 0 for never.
         start_paused: Creates the job paused and held. It has no effect on a job that exists.
         hold_key: With `in_order`, whether a failed run holds its concurrency key until it is
-            repaired or dismissed. None for true if the job sets `in_order` itself.
+            repaired or dismissed. None for the default, which is true.
         latest_only: Whether a success makes up for earlier times. If false, each time gets its own
             run, and stays in `list_undone` until it succeeds. None lets the cluster infer it.
         effective_latest_only: Output only. `latest_only`, or its default for this job.

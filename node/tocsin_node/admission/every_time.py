@@ -48,7 +48,7 @@ def reason(spec: JobSpec, *, uses_time: bool) -> str:
 def _is_chosen_overlap(spec: JobSpec) -> bool:
     if spec.inferred is None:
         return not spec.needs  # `needs` implies `queue_all`.
-    return not spec.infers("overlap")
+    return spec.overlap is Overlap.IN_ORDER or not spec.infers("overlap")
 
 
 def applied(spec: JobSpec, *, uses_time: bool) -> JobSpec:

@@ -1,4 +1,7 @@
-"""Infers the settings of a job that sets `overlap: in_order` itself, so that no run is passed."""
+"""Infers the settings of an `in_order` job, so that no run is passed.
+
+The policy means the same whether the job names it or its concurrency key implies it.
+"""
 
 from msgspec.structs import replace
 
@@ -6,7 +9,7 @@ from tocsin_node.admission.every_time import with_reasons
 from tocsin_node.core.model import JobSpec, Overlap, RetryPolicy
 
 SETTINGS = "hold_key", "max_attempts"
-REASONS = {"in_order": "it sets overlap: in_order"}
+REASONS = {"in_order": "its runs go in order"}
 RETRIES_LAST_MS = 70 * 60_000  # over an hour, even if jitter shortens each backoff
 ATTEMPTS_MAX = 1_000
 
@@ -35,6 +38,20 @@ def _patient_attempt_count(retry: RetryPolicy) -> int:
     return count
 
 
+def was_left_out(stored: JobSpec) -> bool:
+    """Whether 0.10.0 inferred a job's policy, which then came without these settings."""
+    is_implied = stored.overlap is Overlap.IN_ORDER and stored.infers("overlap")
+    return is_implied and stored.hold_key is None
+
+
+def without_hold(spec: JobSpec) -> JobSpec:
+    """Undoes the inference of `hold_key`, unless the job now names its policy."""
+    if not (spec.infers("hold_key") and spec.infers("overlap")):
+        return spec
+    others = tuple(each for each in spec.inferred or () if each.setting != "hold_key")
+    return replace(spec, hold_key=None, inferred=others)
+
+
 def outdated(spec: JobSpec) -> list[str]:
-    """The settings of a job with earlier defaults that a deploy changes, if it names the policy."""
+    """The settings of a job with earlier defaults that a deploy changes."""
     return ["hold_key"] if spec.overlap is Overlap.IN_ORDER and spec.hold_key is None else []

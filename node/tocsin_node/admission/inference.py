@@ -96,12 +96,16 @@ def as_written(job: job_pb2.Job) -> job_pb2.Job:
     return written
 
 
-def unset(written: job_pb2.Job) -> tuple[Inferred, ...] | None:
-    """The settings that a job leaves to the cluster. None if it keeps its earlier defaults."""
+def unset(written: job_pb2.Job, overlap: Overlap) -> tuple[Inferred, ...] | None:
+    """The settings that a job leaves to the cluster. None if it keeps its earlier defaults.
+
+    Args:
+        overlap: the job's own policy, or else its default.
+    """
     if written.has_earlier_defaults:
         return None
     keys = {"misfire", "overlap", *subscriptions.inferable(written)}
-    if written.overlap_policy == job_pb2.OVERLAP_POLICY_IN_ORDER:
+    if overlap is Overlap.IN_ORDER:
         keys.update(in_order.SETTINGS)
     if LISTING in written.parts.names:
         keys.add(min_parts.SETTING)
@@ -133,6 +137,14 @@ def with_new_listing(spec: JobSpec, before: JobSpec, sent: Callable[[], job_pb2.
     if before.is_listed or not spec.is_listed:
         return spec
     return spec if sent().HasField("min_parts") else min_parts.with_default(spec)
+
+
+def with_earlier_hold(spec: JobSpec, before: JobSpec, sent: Callable[[], job_pb2.Job]) -> JobSpec:
+    """Leaves it to a deploy, whose diff says so, to make a stored job hold its keys."""
+    if not in_order.was_left_out(before):
+        return spec
+    is_edit = bool(sent().inferred)
+    return in_order.without_hold(spec) if is_edit else spec
 
 
 def after_edit(spec: JobSpec, before: JobSpec, config: Config) -> JobSpec:

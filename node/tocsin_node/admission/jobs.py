@@ -131,6 +131,7 @@ def job_spec(
         )
     jitter_ms = _length_or(job, "jitter", 0, field, faults, least=0, most=DAY_MS)
     timeout_ms = config.scheduler.attempt_timeout_ms or DAY_MS
+    default_overlap = _default_overlap(job, config)
     spec = JobSpec(
         handler=handler,
         payload=payload(
@@ -143,7 +144,7 @@ def job_spec(
             job.overlap_policy,
             job_pb2.OverlapPolicy.DESCRIPTOR,
             _OVERLAP,
-            _default_overlap(job, config),
+            default_overlap,
             f"{field}.overlap_policy",
             faults=faults,
         ),
@@ -195,7 +196,7 @@ def job_spec(
         start_paused=job.start_paused,
         hold_key=job.hold_key if job.HasField("hold_key") else None,
         latest_only=job.latest_only if job.HasField("latest_only") else None,
-        inferred=inference.unset(job),
+        inferred=inference.unset(job, _OVERLAP.get(job.overlap_policy, default_overlap)),
         fixed_delay_ms=_fixed_delay(job, field, faults),
         params=params.declared(job, field, faults),
         max_runs=_max_runs(job.max_runs, f"{field}.max_runs", faults),

@@ -173,7 +173,7 @@ def _late_error_fields(job: Job) -> list[tuple[str, str]]:
 
 def _hold_key_field(job: Job) -> list[tuple[str, str]]:
     if job.hold_key is None:
-        unset = "no" + (_origin(job, "hold_key") or " (default)")
+        unset = "no (from an earlier release; the next deploy changes it)"
         return [("hold key", unset)] if job.overlap_policy.lower() == "in_order" else []
     return [("hold key", ("yes" if job.hold_key else "no") + _origin(job, "hold_key"))]
 
