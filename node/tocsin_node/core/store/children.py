@@ -6,6 +6,7 @@ from tocsin_node.core.access import team_of
 from tocsin_node.core.model import Host, Run
 from tocsin_node.core.shares import Holdings
 from tocsin_node.core.store.run_index import OrderedSet
+from tocsin_node.core.store.sorted_ints import NamedInts
 
 # (job, host), the key under which a job's unfinished children on one host are listed
 Lane = tuple[str, str]
@@ -54,6 +55,50 @@ class Roster:
             del self.by_queue[host.queue]
 
 
+class PassedParents:
+    """Each job's started parents that have `Family.is_passed`, by start and then by name.
+
+    They continue one at a time, the last one first. An edit can mark all of a job's started
+    parents, and a part must not have to read them all to learn whether it is its parent's turn.
+    """
+
+    __slots__ = ("_by_job", "_counts", "_tokens")
+
+    def __init__(self) -> None:
+        self._by_job: dict[str, NamedInts] = {}
+        self._tokens: dict[str, int] = {}  # by parent
+        self._counts: dict[str, int] = {}  # by job
+
+    def put(self, parent: Run) -> None:
+        """Indexes a started parent that is new or has changed."""
+        self.remove(parent)
+        if parent.stage.family is not None and parent.stage.family.is_passed:
+            self._tokens[parent.name] = parent.last_token
+            self._by_job.setdefault(parent.job, NamedInts()).add(parent.last_token, parent.name)
+            self._counts[parent.job] = self._counts.get(parent.job, 0) + 1
+
+    def remove(self, parent: Run) -> None:
+        if parent.name not in self._tokens:
+            return
+        self._by_job[parent.job].remove(self._tokens.pop(parent.name), parent.name)
+        self._counts[parent.job] -= 1
+        if not self._counts[parent.job]:
+            del self._by_job[parent.job], self._counts[parent.job]
+
+    def is_first(self, parent: Run, *, among: int) -> bool:
+        """Whether all `among` active runs of a job are passed parents, and this one goes first."""
+        if parent.name not in self._tokens or self._counts[parent.job] != among:
+            return False
+        return self.next_ahead(parent) is None
+
+    def next_ahead(self, parent: Run) -> str | None:
+        """The passed parent that continues just before this one, if that is passed too."""
+        if parent.name not in self._tokens:
+            return None
+        found = self._by_job[parent.job].after((parent.last_token, parent.name))
+        return None if found is None else found[1]
+
+
 class Families:
     """Indexes over parent and child runs, derived from the runs.
 
@@ -62,16 +107,18 @@ class Families:
         orphans: evicted parents whose children are still stored.
         lanes: the unfinished children of a job on a host, in no defined order.
         started: parents that have started and not ended.
+        passed: those of them that take turns.
         ended: the started parents that the current entry has ended.
     """
 
-    __slots__ = ("children", "ended", "lanes", "orphans", "started")
+    __slots__ = ("children", "ended", "lanes", "orphans", "passed", "started")
 
     def __init__(self) -> None:
         self.children: dict[str, OrderedSet] = {}
         self.orphans: OrderedSet = {}
         self.lanes: dict[Lane, OrderedSet] = {}
         self.started: OrderedSet = {}
+        self.passed = PassedParents()
         self.ended: list[Run] = []
 
     def put_child(self, run: Run) -> None:

@@ -67,6 +67,8 @@ def put_run(state: State, run: Run) -> None:
         if run.origin.cause is _TRIGGER and not len(state.waiting) % STAGGER_EVERY and own.pending:
             stagger(state.runs, state.waiting, own.runs, own.pending, state.keyed.of_job(run.job))
     elif before.stage.state is run.stage.state:
+        if name in state.families.started:
+            state.families.passed.put(run)
         if run.stage.state in _UNSUCCESSFUL:
             state.failed_runs.put(run)
         elif (run.stage.misfit or before.stage.misfit) and not run.stage.end_index:
@@ -517,6 +519,7 @@ def _enter_running(state: State, own: RunIndex, run: Run) -> None:
     _enter_active(own, run)
     own.leased += 1
     state.families.started[run.name] = None
+    state.families.passed.put(run)
     state.misfits.put_run(run)
 
 
@@ -527,6 +530,7 @@ def _leave_running(state: State, own: RunIndex, run: Run) -> None:
     _leave_active(own, run)
     own.leased -= 1
     del state.families.started[run.name]
+    state.families.passed.remove(run)
     state.families.ended.append(run)
     state.misfits.remove_run(run)
 

@@ -30,6 +30,7 @@ from tocsin_node.core.model import CHILD_MARK, Run, Scope, ScopeKind, namespace_
 _QUEUE, _KEY = ScopeKind.QUEUE, ScopeKind.KEY
 POLLED: Scope = _QUEUE, "/polled"  # the leader tests these runs again every 2 seconds
 IN_LINE: Scope = _QUEUE, "/in-line"  # these runs are not filed until they are first in their line
+_BEHIND = 3 * CHILD_MARK
 
 
 def move_scope(namespace: str) -> Scope:
@@ -75,6 +76,18 @@ def passed_scope(parent: str) -> Scope:
     children do not block those of other parents.
     """
     return _KEY, parent + CHILD_MARK
+
+
+def behind_scope(parent: str) -> Scope:
+    """Returns the key for the children of the passed parent that continues after this one.
+
+    Only a change of one of those two parents can let them start.
+    """
+    return _KEY, parent + _BEHIND
+
+
+def is_behind_scope(scope: Scope) -> bool:
+    return scope[1].endswith(_BEHIND)
 
 
 def lane_scope(job: str, features: tuple[str, ...]) -> Scope:

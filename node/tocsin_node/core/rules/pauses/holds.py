@@ -10,7 +10,7 @@ A hold without `holds_triggers`, as earlier releases stored it, exempts every tr
 Callers first test whether it is empty, so a cluster without pauses does no extra work.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 
 from msgspec.structs import replace
@@ -19,6 +19,7 @@ from tocsin_node.core import schemas
 from tocsin_node.core.command import Decision, SetAside
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
+    CHILD_MARK,
     CONCURRENT,
     Cause,
     Job,
@@ -376,10 +377,8 @@ def passed_by(state: State, parent: Run) -> str | None:
     A parent is overtaken (`is_passed`) when a triggered run starts ahead of it during a pause. If
     several parents have been overtaken, the one that started last continues first.
     """
-    own, place = state.run_indexes[parent.job], (parent.last_token, parent.name)
-    giving_way = {other.name for other in _giving_way_to(state, parent)}
-    others = (state.runs[name] for name in sorted(own.active) if name not in giving_way)
-    ahead = [each for each in others if not is_passed(each) or (each.last_token, each.name) > place]
+    own = state.run_indexes[parent.job]
+    ahead = _ahead_of(state, own, parent)
     is_full = 0 < own.max_held <= len(ahead)
     for other in ahead:
         if is_full or not may_run_together(state, parent, other):
@@ -389,14 +388,33 @@ def passed_by(state: State, parent: Run) -> str | None:
     return _still_running(state, parent) if state.schema >= schemas.RUNS_FOLLOW_EDITS else None
 
 
+def _ahead_of(state: State, own: RunIndex, parent: Run) -> list[Run]:
+    """The active runs that go before an overtaken parent, by name."""
+    if state.families.passed.is_first(parent, among=len(own.active)):
+        return []
+    place = parent.last_token, parent.name
+    giving_way = {other.name for other in _giving_way_to(state, parent)}
+    others = (state.runs[name] for name in sorted(own.active) if name not in giving_way)
+    return [each for each in others if not is_passed(each) or (each.last_token, each.name) > place]
+
+
 def _still_running(state: State, parent: Run) -> str | None:
     """A parent behind this one, whose child began before an edit forbade them to overlap."""
-    for name in sorted(state.run_indexes[parent.job].active):
+    for name in sorted(_possibly_running(state.run_indexes[parent.job])):
         other = state.runs[name]
         is_rival = name != parent.name and not may_run_together(state, parent, other)
         if is_rival and has_running_child(state, other):
             return name
     return None
+
+
+def _possibly_running(own: RunIndex) -> Iterable[str]:
+    """The active runs that may have a running child, read from the shorter of two indexes."""
+    children = own.children.active if own.children else ()
+    if len(own.active) <= len(children):
+        return own.active
+    parents = {name.partition(CHILD_MARK)[0] for name in children}
+    return filter(own.active.__contains__, parents)
 
 
 def cover(state: State, job: Job, new: Run) -> bool:
