@@ -107,6 +107,7 @@ SAMPLES = {
         "hold_key": False,
     },
     "labels": {"labels": {"team": "pay"}},
+    "day zone": {"day_zone": "Asia/Tokyo"},
     "after": {"after": [{"job": "team/first", "condition": "AFTER_CONDITION_ANY"}]},
     "needs": {
         "schedules": [{"every": "90s"}],
@@ -147,7 +148,7 @@ SAMPLES = {
 }
 
 # Parts of a stored definition that the leader fills in after it has read the job.
-PLANNED = {"calendars", "inferred.reason"} | {
+PLANNED = {"calendars", "inferred.reason", "merges_days"} | {
     f"schedules.{name}"
     for name in ("rules", "decided_s", "late_s", "mark_s", "decided_by", "moves")
 }

@@ -22,6 +22,7 @@ from tocsin.types import AttemptDetails, Event
 __all__ = ["Context", "current"]
 
 CHECKPOINT_BYTES_MAX = 16 * 1024
+TIME_FIELDS = frozenset({"nominal_time", "covers_from", "covers_to", "covers_count"})
 UNFINISHED = "the handler then returned, which is a success only after ctx.finished()"
 
 log = logging.getLogger("tocsin.worker")
@@ -47,8 +48,9 @@ class Context:
         attempt: The attempt's number, from 1.
         max_attempts: The run's attempt limit.
         snooze_count: How often the run has snoozed since it was created or retried manually.
-        nominal_time: The instant that the schedule names. None for a triggered run. A run that
-            `Job.after` started has the nominal time and the covered times of its upstream run.
+        nominal_time: The instant that the schedule names, in UTC. Its date can differ from the
+            job's day, so take that from a parameter that defaults to `today`. None for a triggered
+            run. A run that `Job.after` started has the times of its upstream run.
         due_time: The nominal time plus jitter, or the time of the trigger.
         covers_from: The first nominal time that the run covers.
         covers_to: The last nominal time that the run covers.
@@ -304,8 +306,23 @@ class _LazyField:
         return value
 
 
+class _TimeField(_LazyField):
+    """Also records the read, so that the cluster learns which of a run's times were done."""
+
+    def __get__(self, context: Context | None, kind: type[Context]) -> object:
+        value = super().__get__(context, kind)
+        assert context is not None, "the class has no such attribute"
+        if self._name == "nominal_time":
+            context.control.note_own_time()
+        else:
+            context.control.note_period()
+        return value
+
+
 for _field in fields(Context):
-    if _field.name not in ("control", "run", "attempt", "fencing_token"):
+    if _field.name in TIME_FIELDS:
+        setattr(Context, _field.name, _TimeField(_field.name))
+    elif _field.name not in ("control", "run", "attempt", "fencing_token"):
         setattr(Context, _field.name, _LazyField(_field.name))
 
 
@@ -353,14 +370,16 @@ class Control:
     Attributes:
         is_noticed: the handler has seen a stop, or its work was signalled.
         is_finished: the handler has declared its work complete.
+        ignores_period: it has read its nominal time, but not its period. None if it read neither.
     """
 
-    __slots__ = ("_callbacks", "_cause", "is_finished", "is_noticed", "progress")
+    __slots__ = ("_callbacks", "_cause", "ignores_period", "is_finished", "is_noticed", "progress")
 
     def __init__(self) -> None:
         self.progress = 0.0
         self.is_noticed = False
         self.is_finished = False
+        self.ignores_period: bool | None = None
         self._cause: ControlFlow | None = None
         self._callbacks: tuple[Callable[[ControlFlow], None], ...] = ()
 
@@ -422,6 +441,13 @@ class Control:
     def print(self, write: Callable[[bytes], object], data: bytes, is_text: bool) -> None:
         """Takes what the handler printed. `write` sends it to the stream that the handler chose."""
         write(data)
+
+    def note_own_time(self) -> None:
+        if self.ignores_period is None:
+            self.ignores_period = True
+
+    def note_period(self) -> None:
+        self.ignores_period = False
 
     def field(self, name: str) -> object:
         """Computes a context field on its first use; see `lazy_context`."""

@@ -25,6 +25,7 @@ from tocsin_node.leader.late_events import LateEvents
 from tocsin_node.leader.leadership import Leadership
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.loop import LeaderLoop
+from tocsin_node.leader.merged_periods import MergedPeriods
 from tocsin_node.leader.needs import Needs
 from tocsin_node.leader.parents import Parents
 from tocsin_node.leader.passed_parents import PassedParents
@@ -110,6 +111,7 @@ class RaftGroup:
             PauseAndDeadlineLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
             JobCleaner(self.replica),
             Retirements(self.replica),
+            MergedPeriods(self.replica),
             Updates(self.replica),
             WithheldRuns(self.replica),
             HeldRetries(self.replica),

@@ -6,7 +6,8 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from tests.support.recovery_site import at, running
-from tocsin.cli._values import BOUND, END_OF_DAY
+from tocsin._specs.times import parse_end_of_day
+from tocsin.cli._values import BOUND, Parsed
 
 
 @pytest.fixture
@@ -43,7 +44,7 @@ def test_pausing_a_namespace_names_the_command(site, verb):
         (BOUND, "yesterday", UTC, 1, 0),
         (BOUND, "Today 09:00", UTC, 0, 9),
         (BOUND, "yesterday Pacific/Kiritimati", ZoneInfo("Pacific/Kiritimati"), 1, 0),
-        (END_OF_DAY, "yesterday", UTC, 1, 23),
+        (Parsed("date", parse_end_of_day), "yesterday", UTC, 1, 23),
     ],
 )
 def test_a_range_takes_days_as_words(kind, text, zone, days, hour):

@@ -61,6 +61,7 @@ def test_it_prints_its_plan_and_reports_until_nothing_more_can_run(tocsin):
     assert "default/a at 2027-03-02T01:00:00Z failed" in done.stdout
     done = tocsin(f"job repair default/ {PERIOD} --dry-run")
     assert done.stderr.splitlines() == [
+        "period: from 2027-03-01 00:00:00 through 2027-03-03 23:59:59 in UTC",
         "plan: retry default/a 2027-03-01 01:00:00Z",
         "plan: retry default/a 2027-03-02 01:00:00Z",
         "plan: retry default/b 2027-03-01 01:00:00Z",

@@ -7,8 +7,8 @@ import pytest
 from tests.support.recovery_site import at, running
 from tocsin import After, At, Calendar, Job, Need, Queue, RateLimit, RetryPolicy, Trigger
 from tocsin.errors import InvalidArgument
+from tocsin_node.core.jitter import jitter_ms
 from tocsin_node.planning import handled
-from tocsin_node.schedule import jitter_ms
 from tocsin_node.service.jobs import _handled
 
 HOURLY = "0 * * * *"

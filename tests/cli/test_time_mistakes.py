@@ -10,7 +10,6 @@ from click.testing import CliRunner
 
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
-from tocsin.schedule import Cron
 from tocsin.testing import Cluster
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -79,33 +78,3 @@ def test_cancelling_a_mistyped_key_says_that_nothing_was_found(tocsin):
     assert mistyped.stdout == "cancel requested for 0 runs\n"
     assert "shop/remind has no unfinished run with this key" in mistyped.stderr
     assert tocsin("run cancel shop/remind --key k").stderr == ""
-
-
-@pytest.mark.parametrize("command", ["backfill --again", "repair"])
-@pytest.mark.parametrize(
-    ("zone", "period", "is_noted"),
-    [
-        ("Europe/Berlin", "--from 2020-12-28", True),
-        ("Europe/Berlin", "--from 2020-12-28T00:00Z --through 2020-12-31", True),
-        ("Europe/Berlin", "--from 2020-12-28T00:00Z --to 2020-12-31", True),
-        ("Europe/Berlin", "--from 2020-12-28T00:00Z --to 2020-12-31T12:00Z", False),
-        ("Europe/Berlin", "--from '2020-12-28 UTC' --through '2020-12-31 Europe/Berlin'", False),
-        ("UTC", "--from 2020-12-28 --through 2020-12-31", False),
-    ],
-)
-def test_dates_in_utc_are_pointed_out_for_a_local_job(
-    tocsin, client, *, command, zone, period, is_noted
-):
-    client.apply_job("shop/rollup", handler="h", schedule=Cron("0 0 1 * *", zone))
-    result = tocsin(f"job {command} shop/rollup --dry-run {period}")
-    note = "dates are in UTC, but shop/rollup is scheduled in Europe/Berlin"
-    assert (note in result.stderr) == is_noted
-
-
-def test_a_repair_of_a_namespace_points_out_its_first_local_job(tocsin, client):
-    zones = {"a": "UTC", "b": "Europe/Berlin", "c": "Asia/Tokyo"}
-    for name, zone in zones.items():
-        client.apply_job(f"shop/{name}", handler="h", schedule=Cron("0 0 1 * *", zone))
-    result = tocsin("job repair shop/ --dry-run --from 2020-12-28")
-    assert result.stderr.count("dates are in UTC") == 1
-    assert "shop/b is scheduled in Europe/Berlin" in result.stderr

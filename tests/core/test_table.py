@@ -172,6 +172,7 @@ DismissRuns                        | = | = | = | = | = | = | = | =
 DismissRuns, stuck                 | = | CANCELLED | cancelling | = | CANCELLED | = | = | =
 UpdateRuns, without an edit        | = | = | = | = | = | = | = | =
 FollowEdit, without an edit | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
+SplitPeriod, without a merged run | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
 CancelKey, another key             | = | = | = | = | = | = | = | =
 SetAside, of no withheld run       | = | = | = | = | = | = | = | =
 RenewChain, without a fixed delay  | = | = | = | = | = | = | = | =
@@ -604,6 +605,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "DismissRuns, stuck": lambda m: c.DismissRuns(m.request(), NAME, (FIRST,), (FIRST,)),
     "UpdateRuns, without an edit": lambda m: c.UpdateRuns(m.request(), NAME, (FIRST,), last=True),
     "FollowEdit, without an edit": lambda m: c.FollowEdit(NAME, 0, 0, (FIRST,)),
+    "SplitPeriod, without a merged run": lambda m: c.SplitPeriod(NAME, FIRST, 0, (), True),
     "CancelKey, another key": lambda m: c.CancelKey(m.request(), NAME, "order-7", ""),
     "SetAside, of no withheld run": lambda m: c.SetAside(FIRST),
     "RenewChain, without a fixed delay": lambda m: c.RenewChain(NAME),

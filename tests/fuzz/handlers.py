@@ -2,6 +2,7 @@
 
 from tests.fuzz import leader
 from tocsin_node.core import command as c
+from tocsin_node.core import schemas
 from tocsin_node.core.model import AttemptOutcome, RunState
 from tocsin_node.core.rules.kernel.lease import ARGUMENTS_INVALID
 
@@ -9,7 +10,9 @@ KEYS = "", "k", "l"
 
 
 def succeeds(s, run):
-    return c.Complete(run.name, run.last_token, AttemptOutcome.SUCCEEDED, b"1")
+    is_merged = run.covers_count > 1 and s.state.schema >= schemas.FOLLOWS_EACH_DAY
+    outcome = AttemptOutcome.SUCCEEDED
+    return c.Complete(run.name, run.last_token, outcome, b"1", ignores_period=is_merged)
 
 
 def fails(s, run):

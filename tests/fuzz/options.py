@@ -70,6 +70,7 @@ VALUES = {
     "pause_after_failures": [1],
     "start_paused": [True],
     "hold_key": [True],
+    "day_zone": ["Asia/Tokyo"],
     "latest_only": [True, False],
     "needs.job": [UPSTREAM],
     "needs.only_last": [True],
@@ -100,6 +101,7 @@ OMITTED = {
     "it follows from another option": "schedules.kind after.job",
     "`users.subscribe_to_all` sets it, because it needs its own namespace": "notify.all_namespaces",
     "it needs listed parts, which the swarm search generates": "fan_out.min_parts",
+    "it needs a day parameter and inferred policies, which admission gives it": "merges_days",
     "the cluster sets it": "calendars schedules.rules schedules.decided_s schedules.late_s "
     "schedules.mark_s schedules.decided_by schedules.moves inferred.setting inferred.reason",
 }

@@ -19,6 +19,7 @@ from tocsin_node.core.snapshot import restore, snapshot
 PLANNED = {
     "leader.advance_operations": "BackfillRuns RepairTimes RerunTimes ReplanJob ReplanZones",
     "leader.follow_edits": "FollowEdit",
+    "leader.split_periods": "SplitPeriod",
     "leader._next_times": "ContinueRepair",
 }
 

@@ -12,13 +12,13 @@ from tests.support.seeds import chosen_seed
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.batch import pack
+from tocsin_node.core.jitter import jitter_ms
 from tocsin_node.core.model import Overlap, RunState, Schedule, ScheduleKind, ScopeKind
 from tocsin_node.core.result import Applied, Rejected
 from tocsin_node.leader.dispatch import picking
 from tocsin_node.leader.dispatch.ready import ReadyOrder
 from tocsin_node.leader.dispatch.sessions import FRAME_BYTES_MAX
 from tocsin_node.runtime import slicing
-from tocsin_node.schedule import jitter_ms
 
 
 def granted(node: Node) -> list[str]:

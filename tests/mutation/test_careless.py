@@ -11,7 +11,7 @@ from tocsin_node.planning import backlog as planning
 MUTATIONS = (
     Mutation(
         "a job's day does not show that it needs every time",
-        every_time.reason,
+        every_time._reasons,
         "param.today_zone is not None",
         "False",
     ),

@@ -46,9 +46,9 @@ MUTATIONS = (
     ),
     Mutation(
         "a repair takes its day from the new zone",
-        dates.of_scheduled,
+        dates._moved,
         "time_ms, former.zone)",
-        "time_ms, day_zone(spec))",
+        "time_ms, _day_zone(rule))",
         noticed_by=_repair_after_a_move,
     ),
     Mutation(

@@ -11,7 +11,7 @@ from tests.product_sim import site
 from tests.scheduler_sim.workers import HANDLERS
 from tocsin.schedule import Cron
 from tocsin.types import After, Job, MisfirePolicy, Need, OverlapPolicy, Param, RetryPolicy
-from tocsin_node.schedule import jitter_ms
+from tocsin_node.core.jitter import jitter_ms
 
 OWNERS = ({"owner": "pay"}, {"owner": "shop"})
 LISTING = "_list"

@@ -20,6 +20,10 @@ EXEMPT: dict[str, str] = {
         "TriggerJobRequest.ignore_pause TriggerJobLaterRequest.ignore_pause "
         "TriggerJobsRequest.Trigger.ignore_pause"
     ),
+    "A deploy must work during an upgrade, and the job counts its days in UTC as before": (
+        "Job.day_zone"
+    ),
+    "An older leader lists no merged times, as before": "Completions.Item.ignored_period",
     "Output only": "Job.holds_triggers",
 }
 

@@ -19,6 +19,7 @@ WITHDRAWN_DEFAULTS: set[str] = {
     "tocsin import crontab --namespace",
     "tocsin import kubernetes --namespace",
     "tocsin import systemd --namespace",
+    "tocsin job grid --tz",  # It is now the zone of the job's days.
 }
 # The values that an option no longer accepts, as in {"--on": {"default"}}.
 WITHDRAWN_CHOICES: dict[str, set[str]] = {}

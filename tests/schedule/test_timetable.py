@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from tocsin_node.schedule import BadSchedule, Timetable, jitter_ms, validate_schedule
+from tocsin_node.core.jitter import jitter_ms
+from tocsin_node.schedule import BadSchedule, Timetable, validate_schedule
 from tocsin_node.schedule.fires import END_TIME_S
 from tocsin_node.schedule.timetable import ScheduleSpec
 

@@ -107,6 +107,7 @@ def commands_about_a(change):
         c.DismissFailures(KEY, JOB, None, None),
         c.RenewChain(JOB),
         c.FollowEdit(JOB, 1, 1, ()),
+        c.SplitPeriod(JOB, f"{JOB}/run", 0, (), True),
         c.EraseUnlisted(JOB),
         c.SetAside(RUN),
         c.EraseHistory(KEY, JOB),

@@ -405,6 +405,7 @@ def item(
     payload: bytes = b"",
     lease_seconds: float = 30.0,
     timeout_seconds: float = 60.0,
+    covers_count: int = 0,
 ) -> worker_pb2.Assignments.Item:
     """An assignment, as the leader sends it."""
     lease_duration, attempt_timeout = Duration(), Duration()
@@ -419,6 +420,7 @@ def item(
         lease_duration=lease_duration,
         attempt_timeout=attempt_timeout,
         max_attempts=3,
+        covers_count=covers_count,
     )
 
 

@@ -21,7 +21,11 @@ function start(id, { endpoints, slots }) {
   };
   const aborted = (signal) => new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason)));
   const handlers = {
-    echo: announced((input) => input),
+    echo: announced((input, _, context) => {
+      const times = { time: () => context.nominal_time, period: () => context.covers_to_time };
+      for (const name of input.reads ?? []) times[name]();
+      return input;
+    }),
     fail: announced(() => Promise.reject(new Error('broken'))),
     obey: announced((_, finished, { signal }) => Promise.race([finished, aborted(signal)])),
     linger: announced((_, finished, context) => finished.finally(context.finished)),

@@ -1,7 +1,8 @@
 """The Python and the JavaScript worker, with the same handlers and the same controls for a test.
 
 The handlers are `echo`, which returns its arguments; `fail`; `obey`, which runs until it is stopped
-or finished; and `linger`, which runs until it is finished.
+or finished; and `linger`, which runs until it is finished. `echo` first reads from its context what
+its argument `reads` lists: "time" or "period".
 """
 
 import asyncio
@@ -72,6 +73,8 @@ class PythonWorker(ScriptedWorker):
 
     async def echo(self, ctx, **arguments):
         self._announce(ctx)
+        for name in arguments.get("reads", ()):
+            getattr(ctx, {"time": "nominal_time", "period": "covers_to"}[name])
         return arguments
 
     async def fail(self, ctx):

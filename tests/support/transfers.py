@@ -200,6 +200,7 @@ def view(state, namespace):
                 "unlisted_until",
                 "runs_dismissed_until",
                 "updates",
+                "merged_periods",
                 "reminder_days",
                 "write_offs",
             )

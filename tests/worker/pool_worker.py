@@ -38,5 +38,10 @@ def fails(ctx):
     raise ValueError("bad\x1b[2J\nforged")
 
 
+@worker.handler(executor="process")
+def reads(ctx, fields):
+    return [str(getattr(ctx, name)) for name in fields]
+
+
 if __name__ == "__main__":
     worker.run()

@@ -411,6 +411,14 @@ async def test_a_lease_is_forgotten_whatever_the_outcome(worker, node, stream, o
     assert not (await (await node.accept()).frame("hello")).held
 
 
+@pytest.mark.parametrize(
+    ("reads", "is_ignored"), [([], False), (["time"], True), (["time", "period"], False)]
+)
+async def test_a_success_tells_if_the_handler_read_only_its_own_time(stream, reads, is_ignored):
+    lease = assign(stream, "echo", payload=json.dumps({"reads": reads}).encode(), covers_count=3)
+    assert (await report_of(stream, lease)).ignored_period == is_ignored
+
+
 # Reconnect
 
 

@@ -28,6 +28,16 @@ async def test_process_pools_work(kit, capfd, handler, method, repeats):
     assert [line for line in capfd.readouterr().err.splitlines() if "leader" not in line] == []
 
 
+async def test_a_process_handler_reports_that_it_read_only_its_own_time(kit):
+    cases = [([], False), (["nominal_time"], True), (["nominal_time", "covers_count"], False)]
+    async with worker_process(kit, PROGRAM) as worker:
+        for fields, is_ignored in cases:
+            payload = json.dumps({"fields": fields}).encode()
+            report = await worker.call("reads", payload, covers_count=3)
+            assert report.ignored_period == is_ignored
+    assert json.loads(report.result) == ["None", "3"]
+
+
 async def test_cancelling_a_process_handler_stops_its_children(kit, tmp_path):
     async with worker_process(kit, PROGRAM, cwd=tmp_path) as worker:
         run, token = worker.assign("waits")

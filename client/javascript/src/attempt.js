@@ -16,6 +16,7 @@ const { StopSignal } = require('./stop-signal.js');
 
 /** @type {Record<string, string>} The value of `signalled_by`, by the kind of a stop's error. */
 const STOP_NAMES = { draining: 'drain', 'timed-out': 'timeout', 'lease-lost': 'lost lease' };
+const PERIOD_FIELDS = ['covers_from_time', 'covers_to_time', 'covers_count'];
 const UNFINISHED =
   'the handler saw its signal aborted, and returned; if it had done all its work, it must call finished()';
 
@@ -24,6 +25,24 @@ const UNFINISHED =
  * @type {AsyncLocalStorage<Attempt | undefined>}
  */
 const currentAttempt = new AsyncLocalStorage();
+
+/**
+ * Calls a function whenever a property is read.
+ * @type {(object: object, name: string, callback: () => void) => void}
+ */
+function onRead(object, name, callback) {
+  let value = Reflect.get(object, name);
+  Object.defineProperty(object, name, {
+    enumerable: true,
+    get() {
+      callback();
+      return value;
+    },
+    set(other) {
+      value = other;
+    },
+  });
+}
 
 class Attempt {
   leaseDeadline = 0;
@@ -46,6 +65,8 @@ class Attempt {
   /** Ends `execute` without waiting for the handler. Only for a process that is about to exit. */
   giveUp = () => {};
   #isFinished = false;
+  #hasReadTime = false;
+  #hasReadPeriod = false;
   #stoppedAt = 0;
   #stop = new StopSignal();
 
@@ -77,7 +98,9 @@ class Attempt {
       this.#call(handler).then(resolve);
     });
     await nextTurn(); // Node.js reports a rejection that the handler left behind only now.
-    return this.fault ? this.#failure(this.fault) : outcome;
+    if (this.fault) return this.#failure(this.fault);
+    const ignoredPeriod = outcome.result && this.#hasReadTime && !this.#hasReadPeriod;
+    return ignoredPeriod ? { ...outcome, ignored_period: true } : outcome;
   }
 
   /**
@@ -144,7 +167,7 @@ class Attempt {
   }
 
   #context() {
-    return /** @type {Context} */ ({
+    const context = /** @type {Context} */ ({
       ...this.assignment,
       signal: this.#stop.signal,
       log: (...values) => this.#logLine(formatLine(values)),
@@ -152,6 +175,16 @@ class Attempt {
         this.#isFinished = true;
       },
     });
+    // A handler that reads its own time but not its period does none of the run's other times.
+    onRead(context, 'nominal_time', () => {
+      this.#hasReadTime = true;
+    });
+    for (const name of PERIOD_FIELDS) {
+      onRead(context, name, () => {
+        this.#hasReadPeriod = true;
+      });
+    }
+    return context;
   }
 
   /** @param {string} line */

@@ -52,7 +52,7 @@ _COMMON = (
     *("max_concurrent_per_key", "on_excluded", "priority", "attempt_timeout", "lease_duration"),
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
     *("uncounted_drains", "finish_within", "pause_after_failures", "start_paused"),
-    *("needs", "needs_timeout", "fixed_delay", "latest_only", "hold_key"),
+    *("needs", "needs_timeout", "fixed_delay", "latest_only", "hold_key", "day_zone"),
     *("max_parallel", "tolerate", "host_wait", "stop_on_failure", "min_parts"),
 )
 _common = operator.attrgetter(*_COMMON)

@@ -1,6 +1,7 @@
 """Builds a `Job` from parsed field values, given as options or in a job file."""
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -16,8 +17,9 @@ from tocsin._specs.job_fields import (
 )
 from tocsin._specs.payload import check_built_in, check_json, check_params
 from tocsin._specs.relative_times import RelativeTime, resolve_time
-from tocsin._specs.times import known_zone, shown_duration
+from tocsin._specs.times import known_zone, shown_duration, zone_name
 from tocsin.errors import SNOOZE_MAX_S
+from tocsin.params import today_zone
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
 from tocsin.types import (
     Job,
@@ -51,7 +53,17 @@ def build_job(name: str, options: Mapping[str, Any], default_zone: str | None = 
         **attributes_of(ATTRIBUTE_FIELDS, job_parts.without_flag(options)),
     )
     check_params(job)
+    if any(today_zone(param) == "" for param in job.params):
+        job = with_day_zone(job, options["tz"])
     return job_parts.with_implied_parts(job)
+
+
+def with_day_zone(job: Job, zone: str | None) -> Job:
+    """Counts a job's days in a zone, if they would otherwise be those of UTC for lack of one."""
+    has_cron = bool(job.schedules) and isinstance(job.schedules[0], Cron)
+    if not zone or zone == "UTC" or job.day_zone or has_cron or job.notify:
+        return job
+    return replace(job, day_zone=zone_name(zone))
 
 
 def attributes_of(fields: Sequence[Field], options: Mapping[str, Any]) -> dict[str, Any]:
@@ -93,7 +105,9 @@ def schedules_of(options: Mapping[str, Any], default_zone: str | None = None) ->
     times = [time for time in (*options["at"], options["start"], options["end"]) if time]
     naive = any(isinstance(time, RelativeTime) or time.tzinfo is None for time in times)
     if options["tz"] and not zoned and not naive:
-        raise SpecError("--tz needs a --cron, or a time without an offset")
+        raise SpecError(
+            "--tz needs a --cron, or a time without an offset; for the run's day, use --day-zone"
+        )
     rules: dict[str, Any] = {
         "time_zone": zone or "UTC",
         "dst_gap": options["dst_gap"] or DstGap.AUTO,

@@ -14,6 +14,7 @@ from tocsin._mistakes import Mistake
 from tocsin._owner_labels import APP_LABEL, BYPASSED_LABEL, LABELS_MAX
 from tocsin._signature import Parameters
 from tocsin._specs import fixed_parts, job_params
+from tocsin._specs.job_builder import with_day_zone
 from tocsin._specs.job_data import in_namespace, take_schedules, text_of
 from tocsin._specs.job_documents import Document, job_from, split_warnings
 from tocsin._specs.job_fields import WORK_FIELDS
@@ -100,6 +101,8 @@ def read(
     if job is None or faults:
         raise ValueError(f"{where}: {'; '.join(map(str, faults))}")
     job = replace(job, payload=payload, schedules=(*job.schedules, *objects), params=params)
+    own_zone = keys.get(matching_key("tz", keys) or "")
+    job = with_day_zone(job, str(own_zone) if own_zone else tz)
     if namespace:
         job = in_namespace(job, namespace)
     try:

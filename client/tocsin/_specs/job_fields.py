@@ -550,6 +550,13 @@ ATTRIBUTE_FIELDS = (
         default="yes, unless the job is given its time, has listed parts or is in a pipeline",
     ),
     Field(
+        "day_zone",
+        Text("ZONE", zone_name),
+        "IANA time zone in which the days of a job without --cron are counted.",
+        attribute="day_zone",
+        default="UTC",
+    ),
+    Field(
         "paused",
         Flag(),
         "Create the job paused. This neither pauses nor resumes a job that exists.",

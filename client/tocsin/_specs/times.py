@@ -37,32 +37,40 @@ def parse_instant(text: str, zone: tzinfo | None = None) -> datetime:
     return found if found.tzinfo else found.replace(tzinfo=named or zone)
 
 
-def parse_bound(text: str) -> datetime:
-    """One end of a time range, in UTC unless it names a zone. The day may be a word."""
-    return parse_instant(_with_date(text), UTC)
+def parse_bound(text: str, day_zone: tzinfo = UTC) -> datetime:
+    """One end of a time range. The day may be a word.
+
+    Unless it names a zone, a date is in `day_zone`, and a time is in UTC.
+    """
+    zone = day_zone if is_bare_date(text) else UTC
+    return parse_instant(_with_date(text, zone), zone)
 
 
-def lacks_zone(bound: str) -> bool:
-    """Whether one end of a time range is in UTC only because it names no zone or offset."""
-    return parse_instant(_with_date(bound)).tzinfo is None
+def is_bare_date(bound: str) -> bool:
+    """Whether one end of a time range is a date, without a time of day or a zone."""
+    try:
+        date.fromisoformat(iso_date(_with_date(bound, UTC)))
+    except ValueError:
+        return False
+    return True
 
 
-def _with_date(text: str) -> str:
-    """Replaces a leading `yesterday` or `today` with that date, in the text's zone or UTC."""
+def _with_date(text: str, zone: tzinfo) -> str:
+    """Replaces a leading `yesterday` or `today` with that date, in the text's zone or `zone`."""
     word, _, rest = text.strip().partition(" ")
     days_ago = {"today": 0, "yesterday": 1}.get(word.lower())
     if days_ago is None:
         return text
-    today = datetime.now(split_zone(text)[1] or UTC).date()
+    today = datetime.now(split_zone(text)[1] or zone).date()
     return f"{today - timedelta(days=days_ago)} {rest}".rstrip()
 
 
-def parse_end_of_day(text: str) -> datetime:
-    """The last millisecond of a date, in UTC unless a zone name follows it."""
-    rest, zone = split_zone(_with_date(text))
+def parse_end_of_day(text: str, day_zone: tzinfo = UTC) -> datetime:
+    """The last millisecond of a date, in `day_zone` unless a zone name follows it."""
+    rest, zone = split_zone(_with_date(text, day_zone))
     try:
         day = date.fromisoformat(iso_date(rest))
-        end = datetime.combine(day + timedelta(days=1), time(), zone or UTC).astimezone(UTC)
+        end = datetime.combine(day + timedelta(days=1), time(), zone or day_zone).astimezone(UTC)
     except ValueError, OverflowError:
         raise SpecError(f"{text!r} is not a date: write it like 2026-11-29") from None
     return end - timedelta(milliseconds=1)

@@ -6,14 +6,14 @@ from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, TypeVar, cast
-lazy from datetime import datetime, timedelta
+lazy from datetime import timedelta
 
 import click
 
 from tocsin import shards
 from tocsin._specs.times import show_local
 from tocsin.cli import _startup
-from tocsin.cli._values import BOUND, DURATION, END_OF_DAY, LAST_TIME
+from tocsin.cli._values import DURATION
 from tocsin.errors import Unavailable
 lazy from tocsin._transport.channel import resolve
 lazy from tocsin.client import Client
@@ -187,29 +187,6 @@ def partial_option(function: Function) -> Function:
 def filter_option(noun: str, example: str) -> Callable[[Function], Function]:
     text = f"Only {noun} that match all terms, such as '{example}'."
     return click.option("--filter", "filter_", default="", metavar="TERMS", help=text)
-
-
-def range_options(from_help: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """--from, and --to or --through. The command receives `from_time` and `to_time`."""
-    to_help = (
-        "The last time to include; a date means midnight UTC, at its start.  "
-        "[default: the last processed occurrence]"
-    )
-    through_help = "The last day to include, whole. In UTC, unless a zone name follows the date."
-    start = click.option("--from", "from_time", type=BOUND, metavar="TIME", help=from_help)
-    end = click.option("--to", "to_time", type=LAST_TIME, metavar="TIME", help=to_help)
-    last_day = click.option("--through", type=END_OF_DAY, metavar="DATE", help=through_help)
-
-    def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(function)
-        def command(*, to_time: datetime | None, through: datetime | None, **options: Any) -> Any:
-            if to_time and through:
-                raise click.UsageError("give either --to or --through")
-            return function(to_time=to_time or through, **options)
-
-        return start(end(last_day(command)))
-
-    return decorate
 
 
 def labels_callback(

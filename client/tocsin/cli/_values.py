@@ -10,10 +10,8 @@ import click
 from tocsin._specs.errors import SpecError
 from tocsin._specs.relative_times import parse_time, resolve_time
 from tocsin._specs.times import (
-    lacks_zone,
     parse_bound,
     parse_duration,
-    parse_end_of_day,
     parse_instant,
     shown_instant,
 )
@@ -40,34 +38,9 @@ class Parsed(ParamType):
             self.fail(str(error), param, ctx)
 
 
-class _Bound(Parsed):
-    """One end of a time range. Also records in the context whether any end names no zone."""
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        converted = super().convert(value, param, ctx)
-        if ctx is not None and isinstance(value, str) and lacks_zone(value):
-            ctx.meta[LACKS_ZONE] = True
-        return converted
-
-
-class _LastTime(_Bound):
-    """Also records in the context whether the value has no time of day."""
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if ctx is not None and isinstance(value, str):
-            ctx.meta[ENDS_WITH_DATE] = ":" not in value
-        return super().convert(value, param, ctx)
-
-
 DURATION = Parsed("duration", parse_duration)
-END_OF_DAY = _Bound("date", parse_end_of_day)
 INSTANT = Parsed("time", parse_instant)
-BOUND = _Bound("time", parse_bound)
-LAST_TIME = _LastTime("time", parse_bound)
-
-# Keys of `Context.meta`
-ENDS_WITH_DATE = "tocsin.ends_with_date"
-LACKS_ZONE = "tocsin.lacks_zone"
+BOUND = Parsed("time", parse_bound)
 
 
 @contextmanager

@@ -48,6 +48,7 @@ class JobFields(TypedDict, total=False):
     start_paused: bool
     hold_key: bool | None
     latest_only: bool | None
+    day_zone: str
     params: Sequence[Param] | Mapping[str, Any]
     parts: int | Sequence[str] | Mapping[str, bool]
     min_parts: int | None

@@ -1,5 +1,6 @@
 """The `AsyncClient` methods that finish undone work, or write it off."""
 
+from collections.abc import Mapping
 from datetime import datetime
 
 from tocsin import _convert
@@ -18,6 +19,7 @@ class RepairCalls(ServiceCalls):
         run: str = "",
         from_time: datetime | None = None,
         to_time: datetime | None = None,
+        job_periods: Mapping[str, tuple[datetime | None, datetime | None]] | None = None,
         gap: bool = False,
         relist: bool = False,
         validate_only: bool = False,
@@ -38,6 +40,8 @@ class RepairCalls(ServiceCalls):
             from_time, to_time: Repair only these nominal times, both inclusive. That also runs the
                 failed, cancelled, skipped and missed ones that are not listed as undone. The
                 default and maximum of `to_time` is now. A period excludes `run`.
+            job_periods: By a job's full name, a narrower first and last time, such as those of
+                its own days. At most 10,000, and only with `from_time`.
             gap: Also run the times at which a job was deleted. First check that no other job has
                 done their work.
             relist: Make each run list its parts again, and leave out the names that have succeeded.
@@ -66,6 +70,12 @@ class RepairCalls(ServiceCalls):
             validate_only=validate_only,
             request_id=request_id_or_new(request_id),
         )
+        for job, (first, last) in (job_periods or {}).items():
+            request.job_periods.add(
+                job=job,
+                from_time=None if first is None else _convert.timestamp(first),
+                to_time=None if last is None else _convert.timestamp(last),
+            )
         await self._require_fields(request)
         done = await self._pool.call(lambda s: s.jobs.RepairUndone, request, within=self.timeout)
         done.plan.repeated &= bool(request_id)

@@ -332,6 +332,8 @@ class Job:
             repaired or dismissed. None for the default, which is true.
         latest_only: Whether a success makes up for earlier times. If false, each time gets its own
             run, and stays in `list_undone` until it succeeds. None lets the cluster infer it.
+        day_zone: The time zone in which the job's days are counted, unless its first schedule is a
+            `Cron`, which has its own. Empty for UTC.
         effective_latest_only: Output only. `latest_only`, or its default for this job.
         inferred: The settings that the definition left to the cluster, which sets this. If you
             change a job that you have read and store it, those that you left alone are inferred
@@ -481,6 +483,7 @@ class Job:
     fixed_delay: timedelta | None = None
     hold_key: bool | None = None
     latest_only: bool | None = None
+    day_zone: str = ""
     effective_latest_only: bool | None = field(default=None, compare=False)
     inferred: tuple[InferredSetting, ...] = field(default=(), compare=False)
     has_earlier_defaults: bool = field(default=False, compare=False)

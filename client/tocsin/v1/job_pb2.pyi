@@ -466,6 +466,7 @@ class Job(_message.Message):
     FIXED_DELAY_FIELD_NUMBER: _builtins.int
     LATEST_ONLY_FIELD_NUMBER: _builtins.int
     EFFECTIVE_LATEST_ONLY_FIELD_NUMBER: _builtins.int
+    DAY_ZONE_FIELD_NUMBER: _builtins.int
     INFERRED_FIELD_NUMBER: _builtins.int
     HAS_EARLIER_DEFAULTS_FIELD_NUMBER: _builtins.int
     OUTDATED_DEFAULTS_FIELD_NUMBER: _builtins.int
@@ -629,6 +630,10 @@ class Job(_message.Message):
     """
     effective_latest_only: _builtins.bool
     """Output only. `latest_only`, or its default for this job."""
+    day_zone: _builtins.str
+    """The IANA time zone in which the job's days are counted, unless its first schedule is a cron
+    schedule, which has its own. Default: UTC.
+    """
     has_earlier_defaults: _builtins.bool
     """The job has the defaults of a release before 0.10.0, and `inferred` is unknown. Send it back in
     an edit, which then keeps them. Default: false.
@@ -969,6 +974,7 @@ class Job(_message.Message):
         fixed_delay: _duration_pb2.Duration | None = ...,
         latest_only: _builtins.bool | None = ...,
         effective_latest_only: _builtins.bool | None = ...,
+        day_zone: _builtins.str = ...,
         inferred: _abc.Iterable[Global___InferredSetting] | None = ...,
         has_earlier_defaults: _builtins.bool = ...,
         outdated_defaults: _abc.Iterable[_builtins.str] | None = ...,
@@ -999,7 +1005,7 @@ class Job(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "finish_within", b"finish_within", "fixed_delay", b"fixed_delay", "hold_key", b"hold_key", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "fixed_delay", b"fixed_delay", "handler", b"handler", "has_earlier_defaults", b"has_earlier_defaults", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "hidden_undone_count", b"hidden_undone_count", "hold_key", b"hold_key", "holds_triggers", b"holds_triggers", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "inferred", b"inferred", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "late_error_run", b"late_error_run", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "outdated_defaults", b"outdated_defaults", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "problems", b"problems", "queue", b"queue", "quiet_undone_count", b"quiet_undone_count", "resume_time", b"resume_time", "retired", b"retired", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "undone_count", b"undone_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "day_zone", b"day_zone", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "fixed_delay", b"fixed_delay", "handler", b"handler", "has_earlier_defaults", b"has_earlier_defaults", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "hidden_undone_count", b"hidden_undone_count", "hold_key", b"hold_key", "holds_triggers", b"holds_triggers", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "inferred", b"inferred", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "late_error_run", b"late_error_run", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "outdated_defaults", b"outdated_defaults", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "problems", b"problems", "queue", b"queue", "quiet_undone_count", b"quiet_undone_count", "resume_time", b"resume_time", "retired", b"retired", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "undone_count", b"undone_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__effective_latest_only: _TypeAlias = _typing.Literal["effective_latest_only"]  # noqa: Y015
     _WhichOneofArgType__effective_latest_only: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only"]  # noqa: Y015
@@ -5244,6 +5250,38 @@ Global___CancelBackfillResponse: _TypeAlias = CancelBackfillResponse  # noqa: Y0
 class RepairUndoneRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class JobPeriod(_message.Message):
+        """The part of the request's period that applies to one job."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        JOB_FIELD_NUMBER: _builtins.int
+        FROM_TIME_FIELD_NUMBER: _builtins.int
+        TO_TIME_FIELD_NUMBER: _builtins.int
+        job: _builtins.str
+        """Required. The job, as `{namespace}/{job}`."""
+        @_builtins.property
+        def from_time(self) -> _timestamp_pb2.Timestamp:
+            """Its first nominal time, inclusive. Default: the request's."""
+
+        @_builtins.property
+        def to_time(self) -> _timestamp_pb2.Timestamp:
+            """Its last nominal time, inclusive. Default: the request's."""
+
+        def __init__(
+            self,
+            *,
+            job: _builtins.str = ...,
+            from_time: _timestamp_pb2.Timestamp | None = ...,
+            to_time: _timestamp_pb2.Timestamp | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "job", b"job", "to_time", b"to_time"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     PARENT_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     GAP_FIELD_NUMBER: _builtins.int
@@ -5252,6 +5290,7 @@ class RepairUndoneRequest(_message.Message):
     RELIST_FIELD_NUMBER: _builtins.int
     FROM_TIME_FIELD_NUMBER: _builtins.int
     TO_TIME_FIELD_NUMBER: _builtins.int
+    JOB_PERIODS_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """Required. A job, as `{namespace}/{job}`, or a namespace."""
     run: _builtins.str
@@ -5283,6 +5322,12 @@ class RepairUndoneRequest(_message.Message):
     def to_time(self) -> _timestamp_pb2.Timestamp:
         """The period's last nominal time, inclusive. It needs `from_time`. The default and maximum is now."""
 
+    @_builtins.property
+    def job_periods(self) -> _containers.RepeatedCompositeFieldContainer[Global___RepairUndoneRequest.JobPeriod]:
+        """Narrower periods, such as each job's own days. At most 10,000, and they need `from_time`.
+        Default: none.
+        """
+
     def __init__(
         self,
         *,
@@ -5294,10 +5339,11 @@ class RepairUndoneRequest(_message.Message):
         relist: _builtins.bool = ...,
         from_time: _timestamp_pb2.Timestamp | None = ...,
         to_time: _timestamp_pb2.Timestamp | None = ...,
+        job_periods: _abc.Iterable[Global___RepairUndoneRequest.JobPeriod] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "gap", b"gap", "parent", b"parent", "relist", b"relist", "request_id", b"request_id", "run", b"run", "to_time", b"to_time", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "gap", b"gap", "job_periods", b"job_periods", "parent", b"parent", "relist", b"relist", "request_id", b"request_id", "run", b"run", "to_time", b"to_time", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

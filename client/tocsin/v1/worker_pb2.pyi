@@ -1457,6 +1457,7 @@ class Completions(_message.Message):
         SNOOZE_FIELD_NUMBER: _builtins.int
         SNOOZE_MESSAGE_FIELD_NUMBER: _builtins.int
         SIGNATURE_FIELD_NUMBER: _builtins.int
+        IGNORED_PERIOD_FIELD_NUMBER: _builtins.int
         result: _builtins.bytes
         """The attempt succeeded with this result. One larger than `limits.result`, which defaults to
         16 KiB, is not stored, and `details.result_error` says so.
@@ -1477,6 +1478,11 @@ class Completions(_message.Message):
         """For an `error` of the kind `arguments-invalid`: the `tocsin.signature` label that a sync of
         this worker's code gives the job, or empty if it gives none. If the job has another, the
         attempt does not count toward `max_attempts`. At most 64 characters are used.
+        """
+        ignored_period: _builtins.bool
+        """For `result` and `parts`: the handler read the run's nominal time, but not the period that
+        the run covers. The cluster may then list the other times as undone. A worker can leave it out
+        for a run that covers one time and has no parameters. Default: false.
         """
         @_builtins.property
         def lease(self) -> Global___Lease:
@@ -1525,10 +1531,11 @@ class Completions(_message.Message):
             snooze: _duration_pb2.Duration | None = ...,
             snooze_message: _builtins.str = ...,
             signature: _builtins.str | None = ...,
+            ignored_period: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_signature", b"_signature", "cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "parts", b"parts", "released", b"released", "result", b"result", "retry_after", b"retry_after", "signature", b"signature", "snooze", b"snooze"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_signature", b"_signature", "cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "parts", b"parts", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable", "signature", b"signature", "snooze", b"snooze", "snooze_message", b"snooze_message", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_signature", b"_signature", "cancelled", b"cancelled", "details", b"details", "error", b"error", "ignored_period", b"ignored_period", "lease", b"lease", "outcome", b"outcome", "parts", b"parts", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable", "signature", b"signature", "snooze", b"snooze", "snooze_message", b"snooze_message", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__signature: _TypeAlias = _typing.Literal["signature"]  # noqa: Y015
         _WhichOneofArgType__signature: _TypeAlias = _typing.Literal["_signature", b"_signature"]  # noqa: Y015

@@ -5,7 +5,16 @@ import re
 from msgspec.structs import replace
 
 from tocsin_node.admission.errors import RequestError, refuse_field
-from tocsin_node.core.model import Inferred, JobSpec, Misfire, Overlap
+from tocsin_node.core.model import (
+    DAY_MS,
+    Inferred,
+    JobSpec,
+    Misfire,
+    OnExcluded,
+    Overlap,
+    Schedule,
+    ScheduleKind,
+)
 
 REASONS = {
     "latest_only": "it is not latest-only",
@@ -17,6 +26,9 @@ REASONS = {
 }
 _NOMINAL_TIME = re.compile(rb"TOCSIN_NOMINAL_TIME|\{\{\s*nominal_time\s*\}\}")
 _COVERED_TIMES = re.compile(rb"TOCSIN_COVERS_|\{\{\s*covers_")
+_ONE_TIME_OF_DAY = re.compile(
+    r"(?:\d+\s+){2,3}\S+\s+\S+\s+\S+|@(?:daily|midnight|weekly|monthly|yearly|annually)"
+)
 _QUEUEING = Overlap.QUEUE_ALL, Overlap.IN_ORDER
 _DROPPING = Overlap.QUEUE_ONE, Overlap.SKIP, Overlap.CANCEL_RUNNING
 
@@ -32,8 +44,12 @@ def reason(spec: JobSpec, *, uses_time: bool) -> str:
     Args:
         uses_time: the result of `has_placeholder` for its payload.
     """
+    return next(iter(_reasons(spec, uses_time=uses_time)), "")
+
+
+def _reasons(spec: JobSpec, *, uses_time: bool) -> list[str]:
     if spec.latest_only or not (spec.schedules or spec.after):
-        return ""
+        return []
     shown_by = {
         "latest_only": spec.latest_only is False,
         "day": any(param.today_zone is not None for param in spec.params),
@@ -42,7 +58,7 @@ def reason(spec: JobSpec, *, uses_time: bool) -> str:
         "misfire": spec.misfire is Misfire.ALL and not spec.infers("misfire"),
         "overlap": spec.overlap in _QUEUEING and _is_chosen_overlap(spec),
     }
-    return next(filter(shown_by.get, shown_by), "")
+    return list(filter(shown_by.get, shown_by))
 
 
 def _is_chosen_overlap(spec: JobSpec) -> bool:
@@ -63,7 +79,25 @@ def applied(spec: JobSpec, *, uses_time: bool) -> JobSpec:
     if spec.schedules and spec.infers("overlap") and spec.overlap in _DROPPING:
         spec = replace(spec, overlap=Overlap.QUEUE_ALL)
         changed.append("overlap")
+    if _needs_only_each_day(spec, uses_time=uses_time):
+        spec = replace(spec, merges_days=True)
     return with_reasons(spec, dict.fromkeys(changed, why))
+
+
+def _needs_only_each_day(spec: JobSpec, *, uses_time: bool) -> bool:
+    """Whether a job has several times a day, which are the same work; see `same_day` in core."""
+    if _reasons(spec, uses_time=uses_time) != ["day"] or not spec.infers("overlap"):
+        return False
+    # A time that a calendar has delayed would delay those that it covered.
+    if spec.overlap is not Overlap.QUEUE_ALL or spec.on_excluded is OnExcluded.NEXT:
+        return False
+    return len(spec.schedules) > 1 or any(map(_repeats_within_a_day, spec.schedules))
+
+
+def _repeats_within_a_day(schedule: Schedule) -> bool:
+    if schedule.kind is ScheduleKind.CRON:
+        return not _ONE_TIME_OF_DAY.fullmatch(schedule.cron.strip())
+    return 0 < schedule.every_ms < DAY_MS
 
 
 def with_reasons(spec: JobSpec, reasons: dict[str, str]) -> JobSpec:

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2, run_pb2
-from tocsin_node.admission import inference, params
+from tocsin_node.admission import inference, params, run_days
 from tocsin_node.admission.enums import from_proto
 from tocsin_node.admission.errors import (
     Violations,
@@ -197,6 +197,7 @@ def job_spec(
         hold_key=job.hold_key if job.HasField("hold_key") else None,
         latest_only=job.latest_only if job.HasField("latest_only") else None,
         inferred=inference.unset(job, _OVERLAP.get(job.overlap_policy, default_overlap)),
+        day_zone=run_days.day_zone(job, field, faults),
         fixed_delay_ms=_fixed_delay(job, field, faults),
         params=params.declared(job, field, faults),
         max_runs=_max_runs(job.max_runs, f"{field}.max_runs", faults),

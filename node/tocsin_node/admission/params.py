@@ -112,7 +112,7 @@ def values_of(run: Run) -> dict[str, rules.Value]:
 
 
 def _day_of(run: Run, param: Param) -> str:
-    found = dates.of_param(run.template, param, dates.time_of(run), run.origin.upstream_dates)
+    found = dates.of_run(run, param)
     return days.resolved(run.template, found).isoformat()
 
 

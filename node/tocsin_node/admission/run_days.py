@@ -1,13 +1,31 @@
-"""The defaults of schema 13 for parameters that name the run's day."""
+"""The settings and defaults that decide a run's day."""
 
 from msgspec.structs import replace
 
 from tocsin import params as rules
 from tocsin.v1 import job_pb2
-from tocsin_node.core import dates
+from tocsin_node.admission.errors import Violations
+from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import Inferred, JobSpec, Param
+from tocsin_node.schedule import BadSchedule, load_zone
 
 _UNTYPED = "type of "  # begins the `Inferred` of such a parameter, until `with_types` removes it
+
+
+def day_zone(job: job_pb2.Job, field: str, faults: Violations) -> str:
+    if job.day_zone:
+        try:
+            load_zone(job.day_zone)
+        except BadSchedule:
+            faults.expected(f"{field}.day_zone", job.day_zone, "an IANA name such as Europe/Berlin")
+    return job.day_zone
+
+
+def storable(spec: JobSpec, schema: int) -> JobSpec:
+    """A definition without the defaults that a cluster cannot store until it is upgraded."""
+    if schema >= schemas.KEEPS_DAYS or not (spec.day_zone or spec.merges_days):
+        return spec
+    return replace(spec, day_zone="", merges_days=False)
 
 
 def is_untyped_day(param: job_pb2.Param) -> bool:

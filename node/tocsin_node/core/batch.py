@@ -246,6 +246,7 @@ def _is_plain(report: Complete) -> bool:
         and report.retryable
         and not report.retry_after_ms
         and report.parts is None
+        and not report.ignores_period
     )
 
 

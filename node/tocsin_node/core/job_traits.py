@@ -72,6 +72,8 @@ TRAITS = {
     "hold_key": Trait.NONE,
     "latest_only": Trait.NONE,
     "inferred": Trait.NONE,
+    "day_zone": Trait.NONE,
+    "merges_days": Trait.OWN_PLAN,
 }
 
 

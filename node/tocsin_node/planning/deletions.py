@@ -76,7 +76,11 @@ def undecided(state: State, name: str, spec: JobSpec) -> JobSpec:
 
 def gap_after_ms(deletion: Removed) -> int:
     """The instant after which a scheduled job's gap begins. A prune may have paused it earlier."""
-    return deletion.next_time_ms - 1 if deletion.next_time_ms else deletion.time_ms
+    after_ms = deletion.next_time_ms - 1 if deletion.next_time_ms else deletion.time_ms
+    if deletion.dated is None:
+        return after_ms
+    # It may return with an earlier hour, and then owes that day too.
+    return min(after_ms, deletion.removal_time_ms or deletion.time_ms)
 
 
 def gap_until_ms(state: State, job: Job) -> int:

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from itertools import chain, groupby, islice
 
 from tocsin_node.core.command import Behind, Decision, Plan
+from tocsin_node.core.jitter import jitter_ms
 from tocsin_node.core.model import (
     SECOND_MS,
     CalendarSpec,
@@ -27,7 +28,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.state import State
-from tocsin_node.schedule import Exclusion, Timetable, exclusion_of, jitter_ms
+from tocsin_node.schedule import Exclusion, Timetable, exclusion_of
 
 COUNT_EXACT_MAX = 1_000  # a stretch's nominal times are counted exactly up to this many
 STRETCHES_MAX = 500  # most stretches that one command decides

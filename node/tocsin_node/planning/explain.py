@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from tocsin_node.core.cluster_records import Term
+from tocsin_node.core.jitter import jitter_ms
 from tocsin_node.core.model import (
     FINAL_STATES,
     SECOND_MS,
@@ -38,7 +39,7 @@ from tocsin_node.planning import planner
 from tocsin_node.planning.audit import JobHistory, copy_history, span_of
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX
 from tocsin_node.planning.timeline import TimeState
-from tocsin_node.schedule import describe, exclusion_of, jitter_ms, load_zone, preview
+from tocsin_node.schedule import describe, exclusion_of, load_zone, preview
 
 NEIGHBOUR_MS_MAX = 400 * 24 * 3_600 * SECOND_MS  # search range for the previous occurrence
 

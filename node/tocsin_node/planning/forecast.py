@@ -10,10 +10,11 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 
+from tocsin_node.core.jitter import jitter_ms
 from tocsin_node.core.model import SECOND_MS, CalendarSpec, Job, JobSpec, OnExcluded
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.exclusions import MOVED_MAX, separates_moved_times
-from tocsin_node.schedule import BadSchedule, Timetable, exclusion_of, jitter_ms
+from tocsin_node.schedule import BadSchedule, Timetable, exclusion_of
 
 MINUTE_MS = 60_000
 GROUPS_MAX = 20_000  # held in memory at once

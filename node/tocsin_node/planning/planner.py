@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.command import Decision, Plan, ReplanJob, ReplanZones, SettleJob
+from tocsin_node.core.jitter import jitter_ms
 from tocsin_node.core.job_traits import has_own_plan
 from tocsin_node.core.model import (
     SECOND_MS,
@@ -34,8 +35,9 @@ from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.ledger import BACKLOG
 from tocsin_node.core.store.state import State
+from tocsin_node.planning import days
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX, FilteredTimetable, misfire_ends
-from tocsin_node.schedule import Timetable, jitter_ms, load_zone, moved, needs_anchor
+from tocsin_node.schedule import Timetable, load_zone, moved, needs_anchor
 
 DECISIONS_MAX = 100  # most on-time occurrences per command; the next command continues
 SETTLE_MAX = 1_000  # most on-time occurrences that one edit decides, in one log entry
@@ -142,6 +144,7 @@ def due(
             most=most,
             restored_ms=restored_ms,
         )
+        decisions = days.with_day_starts(job.template, decisions)
         return _shared((decisions, table.plan_after(mark_ms)))
     until_ms = now_ms - _offset_ms(job)
     answer = _shared(
@@ -338,7 +341,7 @@ def _settle(
         decisions, mark_ms, complete = table.decide(
             job, until_ms=until_ms, now_ms=now_ms, most=SETTLE_MAX, restored_ms=restored_ms
         )
-        return decisions, table.plan_after(mark_ms), complete
+        return days.with_day_starts(job.template, decisions), table.plan_after(mark_ms), complete
     decisions, plan = _decide(
         job, until_ms=until_ms, now_ms=now_ms, most=SETTLE_MAX, restored_ms=restored_ms
     )
@@ -448,7 +451,7 @@ def _decide(
         decisions.append(Decision(next_ms, next_ms + offset_ms, next_ms in table.late_ms))
         mark_ms, next_ms = next_ms, table.next_after(next_ms)
     due_ms = None if next_ms is None else next_ms + offset_ms
-    return tuple(decisions), Plan(mark_ms, next_ms, due_ms)
+    return days.with_day_starts(job.template, tuple(decisions)), Plan(mark_ms, next_ms, due_ms)
 
 
 def _misfired(job: Job, table: Timetable, until_ms: int, most: int) -> tuple[list[Decision], int]:

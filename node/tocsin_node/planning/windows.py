@@ -5,6 +5,7 @@ from datetime import datetime, time, timedelta
 
 from msgspec.structs import replace
 
+from tocsin_node.core import dates
 from tocsin_node.core.model import DAY_MS, SECOND_MS, Job, JobSpec, Need, Range
 from tocsin_node.core.store.state import State
 from tocsin_node.schedule import Timetable, load_zone
@@ -41,10 +42,9 @@ def reaching_ms(spec: JobSpec, need: Need, upstream_ms: int) -> int:
 
 
 def zone_of(spec: JobSpec) -> Zone:
-    """The zone of a job's first schedule, in which its days are counted. UTC if it has none."""
-    if not spec.schedules:
-        return load_zone("UTC")
-    return load_zone(spec.schedules[0].time_zone, spec.schedules[0].rules)
+    """The zone in which a job's days are counted, with the rules that its schedule uses."""
+    rules = spec.schedules[0].rules if spec.schedules else ""
+    return load_zone(dates.schedule_zone(spec), rules)
 
 
 def _day_start_ms(spec: JobSpec, time_ms: int, days: int) -> int:

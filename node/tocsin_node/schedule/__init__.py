@@ -27,7 +27,6 @@ from tocsin_node.schedule.moved import first_difference_s, moved
 from tocsin_node.schedule.timetable import (
     ScheduleSpec,
     Timetable,
-    jitter_ms,
     local_text,
     needs_anchor,
     validate_schedule,
@@ -58,7 +57,6 @@ __all__ = [
     "exclusion_of",
     "first_difference_s",
     "installed_zones",
-    "jitter_ms",
     "keep_rules",
     "load_zone",
     "local_text",

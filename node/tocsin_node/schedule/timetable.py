@@ -21,7 +21,6 @@ to a second. A start is rounded up, so that nothing fires before it.
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
-from hashlib import blake2b
 from heapq import merge
 from itertools import takewhile
 from operator import attrgetter
@@ -113,22 +112,6 @@ def validate_schedule(spec: ScheduleSpec) -> None:
             raise BadSchedule(
                 "FIELD_INVALID", "end_time_ms", end_ms, allowed, "it ends before it starts"
             )
-
-
-def jitter_ms(job_name: str, window_ms: int) -> int:
-    """The job's own delay inside a jitter window: the same on every node, for ever.
-
-    Args:
-        job_name: full name; its hash decides, so a job keeps its place through edits.
-        window_ms: length of the window; 0 or less means no jitter.
-
-    Returns:
-        Whole milliseconds in [0, window_ms), evenly spread over job names.
-    """
-    if window_ms <= 0:
-        return 0
-    digest = blake2b(job_name.encode(), digest_size=8).digest()
-    return int.from_bytes(digest, "big") * window_ms >> 64
 
 
 class Timetable:

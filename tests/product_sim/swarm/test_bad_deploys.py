@@ -18,5 +18,5 @@ def test_twins_with_and_without_a_bad_deploy_do_the_same_work(seed):
 
 def test_every_job_field_says_how_a_bad_edit_of_it_is_undone():
     nested = (f"fan_out.{name}" for name in FanOut.__struct_fields__)
-    written = {*JobSpec.__struct_fields__, *nested} - {"inferred"}
+    written = {*JobSpec.__struct_fields__, *nested} - {"inferred", "merges_days"}
     assert {edit.field for edit in EDITS} == written

@@ -20,6 +20,8 @@ NOT_GENERATED = {
     "labels": "only seeds with subscriptions edit those of jobs, and the fuzzer those of hosts",
     "inferred": "admission derives it from the settings that are left out",
     "hold_key": "it needs `in_order`, which the seeds of tests/product_sim/keys generate",
+    "merges_days": "admission derives it from the parameters and schedules",
+    "day_zone": "bad_deploys/edits.py and the fuzzer edit it",
     "calendars": "the leader derives it from `exclusions`",
     "notify": "actions/notifications.py creates the subscriptions, and the fuzzer edits them",
 }

@@ -10,7 +10,7 @@ _SECTIONS = {
     """,
     "Schedules and calendars": """
         --every-local --fixed-delay --start --end --max-runs --jitter --exclude --on-excluded
-        --dst-gap --dst-fold --cron-dialect --yes
+        --dst-gap --dst-fold --cron-dialect --day-zone --yes
     """,
     "Late and missed runs": "--misfire-grace --catchup-limit --start-deadline --latest-only",
     "Retries and leases": """

@@ -14,12 +14,12 @@ import click
 from tocsin import _advice
 from tocsin._parts import LISTING
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _output, _plan
+from tocsin.cli import _output, _periods, _plan
 from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import Settings
-from tocsin.cli.job.backfill import note_blocked, note_midnight, note_zone
+from tocsin.cli.job.backfill import note_blocked
 from tocsin.errors import ApiError
 from tocsin.types import RepairPlan, RepairStep
 lazy from tocsin.client import Client
@@ -28,7 +28,6 @@ WATCH_EVERY_S = 1.0
 STALLS_EVERY = 5  # polls without progress between two looks at what blocks the jobs
 EXIT_INCOMPLETE = 10  # as for an awaited run that failed
 STEPS_SHOWN = 20
-JOBS_READ = 100  # of a namespace, to find one that is scheduled in a local zone
 RUNS_READ = 100  # in one request that only explains the outcome
 
 _TO_DO = ("restart", "retry", "relist", "backfill")
@@ -54,13 +53,14 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
         request = functools.partial(
             client.repair_undone, scope, run=run, from_time=from_time, gap=gap, relist=relist
         )
+        if periods := _periods.by_job():
+            request = functools.partial(request, job_periods=periods)
         found = request(to_time=to_time, validate_only=True)
         # A period without an end must not grow beyond the plan that the user sees.
         request = functools.partial(request, to_time=found.to_time)
         survey = functools.partial(request, validate_only=True)
         if from_time is not None:
-            note_midnight(to_time, found.to_time)
-            note_zone(client, *_jobs(client, scope))
+            _periods.note_midnight(to_time, found.to_time)
         # A script needs no --yes, unless there is something to check first.
         is_risky = gap or bool(found.notes)
         _plan.review(
@@ -112,13 +112,6 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
 
 def _has_work(plan: RepairPlan) -> bool:
     return bool(plan.run_count or plan.backoff_count)
-
-
-def _jobs(client: Client, scope: str) -> list[str]:
-    """The named job, or the first scheduled jobs of a namespace."""
-    if not scope.endswith("/"):
-        return [scope]
-    return [job.name for job in islice(client.list_jobs(scope[:-1]), JOBS_READ) if job.schedules]
 
 
 def _plan_lines(plan: RepairPlan, *, gap: bool) -> Iterator[str]:

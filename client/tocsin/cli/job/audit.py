@@ -15,8 +15,9 @@ from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _problems
 from tocsin.cli._json import as_json
 from tocsin.cli._names import read_run
-from tocsin.cli._options import Settings, global_options, pass_settings, range_options, stale_option
+from tocsin.cli._options import Settings, global_options, pass_settings, stale_option
 from tocsin.cli._output import Column
+from tocsin.cli._periods import by_job, range_options
 from tocsin.cli._values import Parsed, usage_errors
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.schedule import Cron
@@ -41,7 +42,7 @@ _SCHEDULED_RUN = re.compile(r".+/[0-9]{8}T[0-9]{6}Z")
 @click.command()
 @click.argument("name", required=False, default="", shell_complete=_complete.jobs)
 @range_options(
-    "Audit occurrences after this time; a date means midnight UTC.  [default: as far "
+    "Audit occurrences after this time; a date means each job's day.  [default: as far "
     "back as can be recomputed]"
 )
 @stale_option
@@ -73,12 +74,12 @@ def audit(
     """
     with settings.client() as client:
         parent = client._parent_of(name)
-        audits = client.audit_jobs(
-            parent,
-            from_time=from_time,
-            to_time=to_time,
-            stale_ok=stale,
-        )
+        whole, periods = (from_time, to_time), by_job()
+        audits = list[JobAudit]()
+        for period in {whole, *periods.values()}:
+            found = client.audit_jobs(parent, *period, stale_ok=stale)
+            audits += (each for each in found if periods.get(each.name, whole) == period)
+        audits.sort(key=lambda each: each.name)
     if name and not audits:
         raise NotFound(f"no job to audit in namespace {parent}", reason="JOB_NOT_FOUND")
     _output.show_list(
@@ -220,8 +221,8 @@ def recent_time(client: Client, name: str, time: RelativeTime, *, stale: bool) -
     if time.when == timedelta():
         ranges = client.list_occurrences(name, stale_ok=stale)
         return ranges[-1].to_time if ranges else now.replace(microsecond=0)
-    schedules = client.get_job(name, stale_ok=stale).schedules
-    zone = next((each.time_zone for each in schedules if isinstance(each, Cron)), None)
+    job = client.get_job(name, stale_ok=stale)
+    zone = next((each.time_zone for each in job.schedules if isinstance(each, Cron)), job.day_zone)
     with usage_errors():
         return resolve_time(time, zone or "UTC", option="TIME", backwards=True)
 

@@ -1,7 +1,7 @@
 """`tocsin job backfill`: starts, shows and cancels backfills."""
 
 import time
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 import click
 
@@ -10,22 +10,20 @@ from tocsin.cli import _complete, _output, _plan, _problems
 from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
-from tocsin.cli._options import Settings, global_options, pass_settings, range_options
-from tocsin.cli._values import ENDS_WITH_DATE, LACKS_ZONE
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._periods import note_midnight, range_options
 from tocsin.errors import ApiError
-from tocsin.schedule import Cron, Every
+from tocsin.schedule import Every
 from tocsin.types import Backfill
 lazy from tocsin.client import Client
 
 WATCH_EVERY_S = 1.0
-DAY_S = 86_400
 ASK_ABOVE = 100  # occurrences
-UTC_ZONES = ("UTC", "Etc/UTC")
 
 
 @click.command()
 @click.argument("name", shell_complete=_complete.jobs)
-@range_options("Start of the range; a date means midnight UTC.")
+@range_options("Start of the range; a date means the start of the job's day.", has_plan=True)
 @click.option(
     "--max-concurrent",
     type=Whole(1, 100),
@@ -115,7 +113,6 @@ def backfill(
                     _show(settings, counted, "that backfill has ended, and is no longer recorded")
                 return
             _note_end(counted, to_time)
-            note_zone(client, name)
             if not again:
                 _note_unsuccessful(client, counted)
             if downstream and counted.total_count:
@@ -205,32 +202,6 @@ def _note_end(counted: Backfill, to_time: datetime | None) -> None:
     if counted.last_time:
         _output.note(f"the last occurrence included is {shown_instant(counted.last_time)}")
     note_midnight(to_time, counted.to_time)
-
-
-def note_midnight(to_time: datetime | None, used: datetime | None) -> None:
-    """Points to --through if a range ends at the start of the date that --to names."""
-    is_date = click.get_current_context().meta.get(ENDS_WITH_DATE)
-    if is_date and to_time and to_time == used and to_time.timestamp() % DAY_S == 0:
-        day = to_time.astimezone(UTC).date()
-        _output.note(f"--to ends at 00:00 UTC on {day}; --through {day} includes that whole day")
-
-
-def note_zone(client: Client, *names: str) -> None:
-    """Points out that a range without a zone is in UTC, if a job's days are in another zone."""
-    if not click.get_current_context().meta.get(LACKS_ZONE):
-        return
-    for name in names:
-        try:
-            job = client.get_job(name)
-        except ApiError:  # The command does not depend on it.
-            return
-        zones = [each.time_zone for each in job.schedules if isinstance(each, Cron)]
-        if zone := next((each for each in zones if each not in UTC_ZONES), None):
-            _output.note(
-                f"note: dates are in UTC, but {job.name} is scheduled in {zone}; "
-                f"for its local days, write them like '2026-11-29 {zone}'"
-            )
-            return
 
 
 def _note_unsuccessful(client: Client, counted: Backfill) -> None:

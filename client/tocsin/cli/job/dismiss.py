@@ -13,7 +13,8 @@ from tocsin import _advice
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
-from tocsin.cli._options import Settings, global_options, pass_settings, range_options
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._periods import range_options
 from tocsin.errors import ApiError, NotFound
 from tocsin.types import Dismissal, Dismissed, Job, RunState, UndoneWork
 lazy from tocsin.client import Client
@@ -52,7 +53,10 @@ _UNLISTED_TIMES = (
 @click.option("--run", metavar="RUN", default="", help="Dismiss only this run.")
 @click.option("--part", metavar="NAME", default="", help="Dismiss only this part or host.")
 @click.option("--note", metavar="TEXT", default="", help="The reason, shown with the work.")
-@range_options("Start of the range; a date means midnight UTC.  [default: the first failed time]")
+@range_options(
+    "Start of the range; a date means the job's day.  [default: the first failed time]",
+    has_plan=True,
+)
 @click.option("--dry-run", is_flag=True, help="Only print the plan.")
 @_plan.yes_option
 @global_options

@@ -11,6 +11,7 @@ from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, stale_option
+from tocsin.cli._periods import zones_of
 from tocsin.cli._values import Parsed
 from tocsin.graph import GridCell, JobGrid
 
@@ -68,9 +69,8 @@ _TIME = Parsed("time", parse_instant)
     "--tz",
     "zone",
     type=Parsed("zone", known_zone),
-    default="UTC",
-    show_default=True,
-    help="The time zone of the columns, --from and --through.",
+    help="The time zone of the columns, --from and --through.  [default: that of the job's days, "
+    "or the one that a namespace's jobs share, or UTC]",
 )
 @click.option(
     "--limit", type=Whole(min=1), default=100, show_default=True, help="Maximum jobs to show."
@@ -86,7 +86,7 @@ def grid(
     period: str,
     start: datetime | None,
     end: datetime | None,
-    zone: tzinfo,
+    zone: tzinfo | None,
     limit: int,
     stale: bool,
 ) -> None:
@@ -102,9 +102,12 @@ def grid(
     """
     if end is not None and end.time() == time() and end.tzinfo is None:
         end = datetime.combine(end, time.max)
-    first = start and in_zone(start, str(zone), option="--from")
-    last = end and in_zone(end, str(zone), option="--through")
     with settings.client() as client:
+        if zone is None:
+            zones = set(zones_of(client, name).values())
+            zone = known_zone(zones.pop() if len(zones) == 1 else "UTC")
+        first = start and in_zone(start, str(zone), option="--from")
+        last = end and in_zone(end, str(zone), option="--through")
         found = client.job_grid(
             name,
             first,

@@ -5,7 +5,8 @@ from datetime import datetime
 import click
 
 from tocsin.cli import _complete, _plan
-from tocsin.cli._options import Settings, global_options, pass_settings, range_options
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli._periods import range_options
 from tocsin.cli.job import _repair_undone
 from tocsin.errors import InvalidArgument
 
@@ -15,7 +16,9 @@ from tocsin.errors import InvalidArgument
 @click.option("--run", metavar="RUN", default="", help="Repair only this run.")
 @click.option("--gap", is_flag=True, help="Also run the times at which the job was deleted.")
 @click.option("--relist", is_flag=True, help="List each run's parts again; skip finished ones.")
-@range_options("Repair only this period, with its unlisted times; a date means midnight UTC.")
+@range_options(
+    "Repair only this period, with its unlisted times; a date means the job's day.", has_plan=True
+)
 @click.option("--dry-run", is_flag=True, help="Only print the plan.")
 @_plan.yes_option
 @click.option("--no-wait", is_flag=True, help="Exit as soon as the repair has started.")

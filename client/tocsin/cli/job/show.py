@@ -19,10 +19,10 @@ from tocsin.cli._options import (
     Settings,
     global_options,
     pass_settings,
-    range_options,
     stale_option,
 )
 from tocsin.cli._output import Column
+from tocsin.cli._periods import range_options
 from tocsin.cli.job import undone
 from tocsin.cli.job._missed_deadlines import missed_deadline_fields
 from tocsin.cli.job._summary import (
@@ -107,6 +107,7 @@ def _print_job(
             ("description", job.description.splitlines()),
             *[("schedule", _schedule_with_options(schedule)) for schedule in job.schedules],
             *([("fixed delay", shown_duration(job.fixed_delay))] if job.fixed_delay else []),
+            *([("day zone", job.day_zone)] if job.day_zone else []),
             *[("needs", NEED.write(need)) for need in job.needs],
             *([("needs timeout", shown_duration(job.needs_timeout))] if job.needs else []),
             *[("after", shown_after(after)) for after in job.after],
@@ -334,7 +335,7 @@ def _shown_payload(job: Job) -> str:
 
 @click.command()
 @click.argument("name", shell_complete=_complete.jobs)
-@range_options("Start of the range; a date means midnight UTC.  [default: the oldest record]")
+@range_options("Start of the range; a date means the job's day.  [default: the oldest record]")
 @stale_option
 @global_options
 @pass_settings

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from datetime import UTC
 
 from tocsin import _convert
+from tocsin.context import TIME_FIELDS
 from tocsin.types import Event
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Lease
@@ -84,7 +85,9 @@ class Assignment:
         if name in _COLUMNS and (column := getattr(self._group, _COLUMNS[name])):
             own = column[index]
             return self._group.distinct_due_time[own].ToDatetime(UTC) if name == "due_time" else own
-        value = self.known[name] = FIELDS[name](self.item)
+        value = FIELDS[name](self.item)
+        if name not in TIME_FIELDS:  # Each attempt must notice its own reads of those.
+            self.known[name] = value
         return value
 
     def is_retried_after_drain(self, index: int) -> bool:

@@ -256,6 +256,7 @@ class Attempt(Control):
         self.progress = 0.0
         self.is_noticed = False
         self.is_finished = False
+        self.ignores_period = None
         self._cause = None
         self._callbacks = ()
         self._details: AttemptDetails | None = None
@@ -379,6 +380,11 @@ class Attempt(Control):
             return self._services.environment.now() + timedelta(seconds=left)
         return super().field(name)
 
+    def note_own_time(self) -> None:
+        # With one time and no parameters, the run can stand for no other time.
+        if self._assignment.item.covers_count > 1 or self._assignment.has_params:
+            super().note_own_time()
+
     def context(self) -> Context:
         """Builds a new `Context` for this attempt. Caching it would create a reference cycle."""
         return lazy_context(self, self.name, self._assignment.known)
@@ -404,7 +410,8 @@ class Attempt(Control):
                 report = self._traced(self._on_thread, handler)
             else:
                 report, retire = self._between_hooks(self._services.hooks, handler)
-            if (self._cause or type(report) is not bytes) and isinstance(report, bytes):
+            has_more = self._cause or self.ignores_period or type(report) is not bytes
+            if has_more and isinstance(report, bytes):
                 report = self._succeeded(report)
             if self._tees is not None:
                 self._finish_printing()
@@ -533,7 +540,8 @@ class Attempt(Control):
             self._finish_printing()
         if self._callbacks or self._cause:
             self._release_frames()
-        if error is None and value is None and self._cause is None:  # most handlers return None
+        # Most handlers return None.
+        if error is None and value is None and self._cause is None and not self.ignores_period:
             self._services.ended.append((self._lease, b""))
             return
         report: Report
@@ -541,7 +549,7 @@ class Attempt(Control):
             try:
                 self.check_return()
                 report = encoded_result(value, raw=self._known_handler().raw)
-                if self._cause or type(report) is not bytes:
+                if self._cause or self.ignores_period or type(report) is not bytes:
                     report = self._succeeded(report)
             except BaseException as unfit:
                 report = self.from_error(unfit)
@@ -624,6 +632,7 @@ class Attempt(Control):
         item = self._with_details(success(self._lease, result))
         if stop := _STOP_NAMES.get(type(self._cause)):
             item.details.signalled_by = stop
+        item.ignored_period = bool(self.ignores_period)
         return item
 
     def _unstarted(self) -> Item:

@@ -34,7 +34,7 @@ from tocsin._supervisor.protocol import Command
 from tocsin._supervisor.run import Ended, supervise
 from tocsin._tracing import spans
 from tocsin._transport import worker_settings
-from tocsin.context import Context, Control
+from tocsin.context import TIME_FIELDS, Context, Control
 from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost, Snooze, TimedOut
 from tocsin.types import AttemptDetails
 from tocsin.worker._attempts import _telemetry
@@ -122,7 +122,7 @@ def run(work: Work, control: Control, *, grace: float) -> bytes:
     process = ended.process
     details = output.details(process)
     if "result" in outcome and ended.interrupted is None:
-        result, control.is_finished = outcome["result"]
+        result, control.is_finished, control.ignores_period = outcome["result"]
         if ended.signalled_by is not None and not control.is_finished:
             control.record(details)
             control.notice()
@@ -275,6 +275,7 @@ def _call(work: Work, pipe: Connection) -> None:
     control = _ChildControl(pipe, work.ends, work.secrets)
     threading.Thread(target=control.listen, daemon=True, name="tocsin-worker").start()
     context = replace(work.context, control=control)
+    control.times = {name: context.__dict__.pop(name) for name in TIME_FIELDS}
     worker_settings.OF_WORKER.set(work.connection)
     pid = os.getpid()  # a process that the handler forks must not write to the pipe
     _logging.forward(
@@ -294,7 +295,7 @@ def _call(work: Work, pipe: Connection) -> None:
     try:
         with _telemetry.flushed(), context.entered(), spans.continued(context):
             result = work.hooks.around(context, call, lambda: None)
-        control.send(("result", result, control.is_finished))
+        control.send(("result", result, control.is_finished, control.ignores_period))
     except ControlFlow as cause:
         control.send(("stopped", type(cause).__name__, text_of(cause)))
     except BaseException as raised:
@@ -324,6 +325,7 @@ class _ChildControl(Control):
     def __init__(self, pipe: Connection, ends: float | None, secrets: Secrets) -> None:
         self._secrets = secrets
         self._numbers = itertools.count(1)
+        self.times: dict[str, object] = {}  # read on first use, so that the use is noticed
         self._pipe = pipe
         self._ends = ends
         self._send_lock = threading.Lock()
@@ -334,6 +336,9 @@ class _ChildControl(Control):
         if name == "progress":
             self.send(("progress", value))
         super().__setattr__(name, value)
+
+    def field(self, name: str) -> object:
+        return self.times[name]
 
     def remaining(self) -> float:
         return float("inf") if self._ends is None else max(0.0, self._ends - boottime())

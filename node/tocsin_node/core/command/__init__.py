@@ -110,6 +110,7 @@ from tocsin_node.core.command.runs import (
     RetryRuns,
     SaveCheckpoint,
     SetAside,
+    SplitPeriod,
     SweepRuns,
     SwitchTimeouts,
     UpdateRuns,

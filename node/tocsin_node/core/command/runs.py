@@ -7,6 +7,7 @@ from tocsin_node.core.compat import Since
 from tocsin_node.core.model import (
     AttemptOutcome,
     Ending,
+    Period,
     Record,
 )
 from tocsin_node.core.undone import Entry, Remainder
@@ -53,6 +54,8 @@ class Complete(Command, frozen=True, tag=11):
     amends: Annotated[bool, Since(13)] = False
     # For `arguments-invalid`, the digest of the parameters of the worker's declared function.
     signature: Annotated[str | None, Since(13)] = None
+    # For a success: the handler read its nominal time but not its period, and that matters.
+    ignores_period: Annotated[bool, Since(14)] = False
 
 
 class Release(Command, frozen=True, tag=12):
@@ -221,6 +224,18 @@ class FollowEdit(Command, frozen=True, tag=252):
     reached_ms: int | None = None  # the new `Update.reached_ms`
     last: bool = False  # no other run is stale
     delays: tuple[tuple[str, int], ...] = ()  # those that a calendar now delays, and until when
+
+
+class SplitPeriod(Command, frozen=True, tag=283):
+    """Names the next times of a job's oldest `MergedPeriod`; see pipelines/merged_periods.py."""
+
+    schema: ClassVar[int] = 14
+
+    name: str  # the job
+    run: str  # as in the record that the leader saw
+    after_ms: int  # likewise
+    pieces: tuple[Period, ...]  # in order
+    is_last: bool
 
 
 class SweepRuns(Command, frozen=True, tag=25):

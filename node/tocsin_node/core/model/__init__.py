@@ -9,4 +9,5 @@ ones with a default, and never remove or reorder any.
 from tocsin_node.core.model.base import *
 from tocsin_node.core.model.features import *
 from tocsin_node.core.model.jobs import *
+from tocsin_node.core.model.merged import *
 from tocsin_node.core.model.runs import *

@@ -146,6 +146,8 @@ class JobSpec(Record, frozen=True):
     # Sorted. None if the job has the defaults from before schema 13, which did not record these.
     inferred: Annotated[tuple[Inferred, ...] | None, Since(13)] = None
     hold_key: Annotated[bool | None, Since(13)] = None  # see rules/by_request/held_keys.py
+    day_zone: Annotated[str, Since(14)] = ""  # the zone of its days, if no cron schedule has one
+    merges_days: Annotated[bool, Since(14)] = False  # see rules/policies/same_day.py
 
     def infers(self, setting: str) -> bool:
         return any(each.setting == setting for each in self.inferred or ())

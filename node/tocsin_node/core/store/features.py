@@ -21,6 +21,7 @@ from tocsin_node.core.model import (
     JobSpec,
     LastRun,
     Limits,
+    MergedPeriod,
     Pause,
     ReminderDay,
     Scope,
@@ -109,6 +110,7 @@ class FeatureState:
         "limits",
         "lines",
         "links",
+        "merged_periods",
         "misfits",
         "moves",
         "namespace_leases",
@@ -238,6 +240,7 @@ class FeatureState:
         # rules/events/withheld.py.
         self.withheld: dict[str, tuple[Withheld, ...]] = {}
         self.dropped_events: dict[str, Dropped] = {}  # by subscription
+        self.merged_periods: dict[str, tuple[MergedPeriod, ...]] = {}  # by job, oldest first
         self.reminder_days: dict[str, ReminderDay] = {}  # by subscription
         self.entry_events = 0  # how many notifications the current log entry has created
 

@@ -8,7 +8,16 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, get_origin
 
 from tocsin_node.core.allowances import Baseline, Owed
-from tocsin_node.core.model import Chain, Dropped, EventKind, LastRun, ReminderDay, Update, UsedKeys
+from tocsin_node.core.model import (
+    Chain,
+    Dropped,
+    EventKind,
+    LastRun,
+    MergedPeriod,
+    ReminderDay,
+    Update,
+    UsedKeys,
+)
 from tocsin_node.core.silence import PauseTimes, Withheld
 from tocsin_node.core.store.last_runs import put_last_runs
 from tocsin_node.core.store.state import State
@@ -59,4 +68,7 @@ JOB_TABLES = (
         size=lambda row: sum(len(each.note) + 100 * (1 + len(each.runs)) for each in row[1]),
     ),
     JobTable("last_input_edits", tuple[str, int]),
+    JobTable(
+        "merged_periods", tuple[str, tuple[MergedPeriod, ...]], size=lambda row: 500 * len(row[1])
+    ),
 )

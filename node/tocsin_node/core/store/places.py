@@ -6,6 +6,7 @@ A stored run that is retried needs none of this, because it keeps its due time a
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
+from tocsin_node.core.jitter import jitter_ms
 from tocsin_node.core.model import Job, JobSpec, Overlap, Run
 from tocsin_node.core.store import lines
 from tocsin_node.core.store.state import State
@@ -29,7 +30,7 @@ def restored(state: State, job: Job, run: Run, entry: Entry | None = None) -> Ru
     """A new run, moved to the place in its undone work, or else to that of its nominal time."""
     if not are_kept(state, run.template):
         return run
-    due_time_ms, position = _scheduled_due_ms(job, run), 0
+    due_time_ms, position = _scheduled_due_ms(state, job, run), 0
     if entry is not None and entry.place is not None:
         due_time_ms, low = entry.place
         position = lines.joined(low, entry.position_high)
@@ -37,8 +38,11 @@ def restored(state: State, job: Job, run: Run, entry: Entry | None = None) -> Ru
     return replace(run, origin=replace(origin, due_time_ms=due_time_ms))
 
 
-def _scheduled_due_ms(job: Job, run: Run) -> int:
+def _scheduled_due_ms(state: State, job: Job, run: Run) -> int:
     if run.nominal_time_ms is None:
         return run.due_time_ms
-    jitter_ms = (job.due_time_ms or 0) - (job.next_time_ms or 0)
-    return min(run.nominal_time_ms + jitter_ms, run.due_time_ms)
+    if state.schema >= schemas.JITTER_FROM_DEFINITION:
+        delay_ms = jitter_ms(job.name, job.template.jitter_ms)
+    else:
+        delay_ms = (job.due_time_ms or 0) - (job.next_time_ms or 0)
+    return min(run.nominal_time_ms + delay_ms, run.due_time_ms)

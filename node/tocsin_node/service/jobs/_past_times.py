@@ -7,12 +7,13 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from tocsin_node.admission import refuse_field
+from tocsin_node.core.jitter import jitter_ms
 from tocsin_node.core.model import Job, JobSpec, ScheduleKind, utc_name
 from tocsin_node.core.rules.by_request.edits import is_rolling_back
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import deletions, surplus, windows
 from tocsin_node.planning.needs import time_text
-from tocsin_node.schedule import BadSchedule, jitter_ms
+from tocsin_node.schedule import BadSchedule
 
 
 def refuse_added(state: State, job: Job, spec: JobSpec, now_ms: int) -> None:

@@ -15,6 +15,7 @@ from tocsin_node.core.model import CHILD_MARK, AttemptOutcome, Run
 from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store.state import State
 from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.jobs._repair_periods import Periods
 from tocsin_node.service.jobs._repair_plan import Options, is_in
 
 RUNS_PER_STEP = 200
@@ -30,11 +31,19 @@ class Backoffs:
     """
 
     def __init__(
-        self, state: State, caller: Caller, options: Options, run: str, now_ms: int
+        self,
+        state: State,
+        caller: Caller,
+        options: Options,
+        run: str,
+        now_ms: int,
+        *,
+        periods: Periods,
     ) -> None:
         self._state = state
         self._caller = caller
         self._options = options
+        self._periods = periods
         self._run = run
         self._now_ms = now_ms
         self.names: dict[str, None] = {}
@@ -82,6 +91,6 @@ class Backoffs:
         whole = run if child is None else state.runs.get(child.parent, run)
         if self._run not in ("", whole.name) or self._options.part not in ("", run.part_name):
             return False
-        if not is_in(self._options.period, whole.origin.period):
+        if not is_in(self._periods.of(run.job), whole.origin.period):
             return False
         return not (self._caller.is_hidden(state, run) or written_off.has_run(state, whole))

@@ -8,6 +8,9 @@
 
 The old time then stands in the timetable in place of the new one. If a later day would run before
 it, or a calendar now excludes it, the day runs at once instead.
+
+A job that returns after a removal is treated as if it had been edited when it was removed. Its gap
+then has each day since, once.
 """
 
 from collections.abc import Iterator
@@ -29,9 +32,10 @@ from tocsin_node.core.model import (
     Outcome,
     ScheduleKind,
 )
+from tocsin_node.core.rules.definitions import erasing, retiring
 from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import days, windows
+from tocsin_node.planning import days, deletions, windows
 from tocsin_node.planning.exclusions import is_excluded
 
 KEPT_MAX = 16  # the kept times of a job, and likewise its former zones
@@ -45,6 +49,38 @@ def with_days_kept(state: State, job: Job, planned: JobSpec, mark_ms: int) -> Jo
 
     Args:
         planned: the new definition, with the versions of its calendars and zones.
+    """
+    if retiring.leaves_gap(state, job, planned):
+        mark_ms = min(mark_ms, state.pauses[job.name].retired_ms)
+    return _moved(state, job, planned, mark_ms, _decided(state, job, mark_ms))
+
+
+def after_return(state: State, name: str, planned: JobSpec, anchor_ms: int) -> JobSpec:
+    """Returns a new job's definition with its `Moves`, if a dated job of its name was deleted."""
+    deletion = deletions.latest(state, name)
+    if deletion is None or deletion.dated is None:
+        return planned
+    mark_ms = deletions.gap_after_ms(deletion)
+    old = Job(name, deletion.dated, 0, 0, 0, 0, deletion.anchor_time_ms, 0, mark_ms)
+    after_ms = max(deletion.dated_since_ms, mark_ms - NEAR_MS)
+    decided = _days(state, old, old.template, after_ms, mark_ms)
+    return _moved(state, old, planned, mark_ms, decided, anchor_ms=anchor_ms)
+
+
+def _moved(
+    state: State,
+    job: Job,
+    planned: JobSpec,
+    mark_ms: int,
+    decided: Iterator[tuple[date, int]],
+    *,
+    anchor_ms: int = 0,
+) -> JobSpec:
+    """Compares a job's definition with the one that replaces it.
+
+    Args:
+        decided: the recent days that have a run, or are listed as undone, and their times.
+        anchor_ms: that of the new definition, if it has its own.
     """
     if not planned.schedules:
         return planned
@@ -60,7 +96,8 @@ def with_days_kept(state: State, job: Job, planned: JobSpec, mark_ms: int) -> Jo
     if _means_same_days(old, new) and _is_daily(job, old, mark_ms):
         former += _former_zone(job, mark_ms)
         if _is_daily(job, new, mark_ms):
-            kept |= {each.day: each for each in _Edit(state, job, new, mark_ms).kept_times()}
+            edit = _Edit(state, job, new, mark_ms, anchor_ms or job.anchor_time_ms)
+            kept |= {each.day: each for each in edit.kept_times(dict(decided))}
     if not (kept or former):
         return new
     in_order = sorted(kept.values(), key=lambda each: each.time_s)
@@ -99,9 +136,8 @@ def _means_same_days(old: JobSpec, new: JobSpec) -> bool:
 
 
 def _is_dated(spec: JobSpec) -> bool:
-    # A handler that reads its nominal time is declared as not latest-only.
-    reads_time = spec.latest_only is False or every_time.has_placeholder(spec.payload)
-    return reads_time or bool(dates.day_params(spec))
+    # A job with the defaults from before schema 13 has not recorded its placeholder.
+    return dates.is_dated(spec) or every_time.has_placeholder(spec.payload)
 
 
 def _is_daily(job: Job, spec: JobSpec, mark_ms: int) -> bool:
@@ -127,15 +163,40 @@ def _former_zone(job: Job, mark_ms: int) -> tuple[FormerZone, ...]:
     return (FormerZone(mark_ms // SECOND_MS, dates.day_zone(old), listed),)
 
 
+def _decided(state: State, job: Job, mark_ms: int) -> Iterator[tuple[date, int]]:
+    """The recent days that have a run, or are listed as undone, and their times."""
+    after_ms, lists_skips = mark_ms - NEAR_MS, job.template.latest_only is not True
+    since_ms = max(after_ms, erasing.dated_since_ms(state, job))
+    yield from _days(state, job, job.template, since_ms, min(job.create_time_ms, mark_ms))
+    for kept in state.ledger[job.name].ranges:
+        has_run = kept.outcome in (Outcome.RUN, Outcome.COALESCED)
+        if kept.to_ms <= after_ms or kept.reason == EXCLUDED or not (has_run or lists_skips):
+            continue
+        spec = state.definition(job.name, kept.version)
+        if _is_daily(job, spec, kept.to_ms):
+            from_ms = max(after_ms, kept.from_ms - 1)
+            yield from _days(state, job, spec, from_ms, min(kept.to_ms, mark_ms))
+    if lists_skips or not job.paused:
+        yield from _days(state, job, job.template, max(after_ms, job.mark_time_ms), mark_ms)
+
+
+def _days(
+    state: State, job: Job, spec: JobSpec, after_ms: int, until_ms: int
+) -> Iterator[tuple[date, int]]:
+    """A definition's times in (after_ms, until_ms] that no calendar skips, by day."""
+    for time_ms in windows.timetable(job, spec).between(after_ms, until_ms):
+        if not is_excluded(state, spec, time_ms):
+            yield days.of_scheduled(spec, time_ms), time_ms
+
+
 class _Edit:
     """Compares the old and new times of the days around one edit."""
 
-    def __init__(self, state: State, job: Job, new: JobSpec, mark_ms: int) -> None:
+    def __init__(self, state: State, job: Job, new: JobSpec, mark_ms: int, anchor_ms: int) -> None:
         self._state, self._job, self._new, self._mark_ms = state, job, new, mark_ms
-        self._table = windows.timetable(job, new)
+        self._table = windows.timetable(replace(job, anchor_time_ms=anchor_ms), new)
 
-    def kept_times(self) -> Iterator[KeptTime]:
-        decided = dict(self._decided())
+    def kept_times(self, decided: dict[date, int]) -> Iterator[KeptTime]:
         for day, time_ms in decided.items():
             new_ms = self._new_time_ms(day)
             if new_ms is None or new_ms == time_ms:
@@ -146,24 +207,10 @@ class _Edit:
         for day, time_ms in self._owed(decided).items():
             yield self._kept(day, time_ms)
 
-    def _decided(self) -> Iterator[tuple[date, int]]:
-        """The recent days that have a run, or are listed as undone, and their times."""
-        state, job = self._state, self._job
-        after_ms, lists_skips = self._mark_ms - NEAR_MS, job.template.latest_only is not True
-        for kept in state.ledger[job.name].ranges:
-            has_run = kept.outcome in (Outcome.RUN, Outcome.COALESCED)
-            if kept.to_ms <= after_ms or kept.reason == EXCLUDED or not (has_run or lists_skips):
-                continue
-            spec = state.definition(job.name, kept.version)
-            if _is_daily(job, spec, kept.to_ms):
-                yield from self._days(spec, max(after_ms, kept.from_ms - 1), kept.to_ms)
-        if lists_skips or not job.paused:
-            yield from self._days(job.template, max(after_ms, job.mark_time_ms), self._mark_ms)
-
     def _owed(self, decided: dict[date, int]) -> dict[date, int]:
         """The days whose old time is to come and whose new time has passed, and when they run."""
         mark_ms = self._mark_ms
-        coming = self._days(self._job.template, mark_ms, mark_ms + NEAR_MS)
+        coming = _days(self._state, self._job, self._job.template, mark_ms, mark_ms + NEAR_MS)
         owed = {day: ms for day, ms in coming if day not in decided and self._has_passed(day)}
         next_ms = self._table.next_after(mark_ms)
         if not any(self._cannot_wait(time_ms, next_ms) for time_ms in owed.values()):
@@ -183,12 +230,6 @@ class _Edit:
     def _cannot_wait(self, time_ms: int, next_ms: int | None) -> bool:
         is_overtaken = next_ms is not None and next_ms <= time_ms
         return is_overtaken or is_excluded(self._state, self._new, time_ms)
-
-    def _days(self, spec: JobSpec, after_ms: int, until_ms: int) -> Iterator[tuple[date, int]]:
-        """A definition's times in (after_ms, until_ms] that no calendar skips, by day."""
-        for time_ms in windows.timetable(self._job, spec).between(after_ms, until_ms):
-            if not is_excluded(self._state, spec, time_ms):
-                yield days.of_scheduled(spec, time_ms), time_ms
 
     def _new_time_ms(self, day: date) -> int | None:
         from_s, until_s = self._start_s(day), self._start_s(day + timedelta(days=1))

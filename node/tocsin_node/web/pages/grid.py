@@ -10,6 +10,7 @@ from starlette.responses import Response
 from tocsin._display import covering
 from tocsin.errors import InvalidArgument
 from tocsin.v1 import overview_pb2
+from tocsin_node.web.pages import job_days
 from tocsin_node.web.pages.view import View
 
 _UNDONE = ("failed", "upstream_unmet", "cancelled", "missed", "skipped")
@@ -20,7 +21,7 @@ _MOMENT = timedelta(milliseconds=1)
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    start: datetime  # in the user's zone
+    start: datetime  # in the page's zone
     end: datetime
     title: str
 
@@ -42,6 +43,8 @@ async def grid(view: View) -> Response:
         if len(summary.namespace_jobs) != 1:
             return await view.render("grid_choice", summary=summary)
         name = min(summary.namespace_jobs) + "/"
+    if not name.endswith("/"):
+        await job_days.use_zone_of(view, name)
     try:
         found = await view.scan(_request(view, name))
     except InvalidArgument as error:

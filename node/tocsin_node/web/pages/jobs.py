@@ -15,7 +15,7 @@ from tocsin._transport.retry import new_request_id
 from tocsin.errors import FailedPrecondition, InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
 from tocsin_node.core.model import namespace_of
-from tocsin_node.web.pages import event_words, history, problems, trigger, undone
+from tocsin_node.web.pages import event_words, history, job_days, problems, trigger, undone
 from tocsin_node.web.pages.definition import definition_of
 from tocsin_node.web.pages.view import View
 
@@ -137,6 +137,7 @@ async def backfill(view: View) -> Response:
     )
     start, plan, problem = view.now - timedelta(days=1), job_pb2.Backfill(), None
     found = await view.get(job_pb2.GetJobRequest(name=view.name))
+    await job_days.use_zone_of(view, view.name)
     try:
         start = view.instant("from") or start
         request.from_time.FromDatetime(start.replace(microsecond=0))

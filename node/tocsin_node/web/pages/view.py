@@ -44,6 +44,7 @@ class View:
         with contextlib.suppress(ValueError, OSError):
             default = request.cookies.get("tocsin_browser_zone", "UTC")
             self.zone = known_zone(unquote(request.cookies.get("tocsin_zone", default)))
+        self.user_zone = self.zone  # A page about one job's days replaces `zone` with the job's.
 
     @property
     def name(self) -> str:
@@ -60,7 +61,7 @@ class View:
         return int(text)
 
     def instant(self, key: str) -> datetime | None:
-        """Parses a time in the query. One without an offset is in the user's zone."""
+        """Parses a time in the query. One without an offset is in the page's zone."""
         try:
             text = self.query(key)
             return in_zone(parse_instant(text), str(self.zone), option=key) if text else None

@@ -76,6 +76,7 @@ EDITS = (
     Edit("params", STEPS, day("2020-02-02"), day("today")),
     Edit("params", STEPS, day("today"), day("2020-02-02")),
     Edit("params", STEPS, tier("all"), {"params": None}),
+    Edit("day_zone", STEPS, {"day_zone": "Asia/Tokyo"}),
     # What starts it
     Edit("schedules", Undo.DISMISS, {"cron": "0,30 * * * *"}, **SCHEDULED),
     Edit("schedules", Undo.BY_HAND, {"cron": "30 * * * *"}, **SCHEDULED),

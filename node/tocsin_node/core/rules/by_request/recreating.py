@@ -22,7 +22,7 @@ from tocsin_node.core.rules.by_request import params, requeueing
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pipelines import dependants
 from tocsin_node.core.rules.resources import capacity
-from tocsin_node.core.store import places
+from tocsin_node.core.store import kept_days, places
 from tocsin_node.core.store.runs import put_run, retire_run
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind, split_of
@@ -90,6 +90,7 @@ def pending(state: State, job: Job, entry: Entry) -> Run:
     """The entry's run with the job's current definition, as after a manual retry."""
     run = new_run(job, entry.run, _origin(state, job, entry))
     run = places.restored(state, job, run, entry)
+    run = kept_days.with_rule(state, run, entry.day_rule)
     has_met_needs = entry.kind is Kind.TOLERATED
     return changed(
         run,

@@ -11,6 +11,7 @@ from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.policies import start_deadlines
 from tocsin_node.core.rules.undone_work import undone_runs
+from tocsin_node.core.store import kept_days
 from tocsin_node.core.store.runs import LEAVE, enter_pending, put_run, release_version
 from tocsin_node.core.store.state import State
 
@@ -33,6 +34,7 @@ def requeue(state: State, run: Run, *, current_definition: bool) -> None:
         origin = params.current_origin(state, run)
         again = replace(again, version=job.version, template=job.template, origin=origin)
         again = changed(again, misfit=Misfit.NONE, next_key="")
+        again = kept_days.kept(state, run, again)
         release_version(state, run)
     elif checks.ended(run):
         # The request asks for the run's own definition, so it follows only later edits.

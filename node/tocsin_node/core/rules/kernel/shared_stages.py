@@ -34,6 +34,7 @@ def scheduled(state: State, decision: Decision, occurrence_ms: int) -> tuple[Ori
             covers_from_ms=decision.covers_from_ms(occurrence_ms),
             covers_to_ms=occurrence_ms,
             covers_count=decision.covers_count,
+            day_start_ms=decision.day_start_ms,
         )
         known = state.beginnings[decision] = origin, first_stage(origin)
     return known

@@ -1,7 +1,8 @@
 """Dependants: jobs whose `after` setting starts them when a run of an upstream job ends.
 
 A dependant's run is created in the log entry that ends the upstream run, so a leader change can
-neither lose nor repeat it. Its name is derived from the upstream run's name.
+neither lose nor repeat it. (For one that needs each day of a merged run, that entry stores what is
+owed; see merged_periods.py.) Its name is derived from the upstream run's name.
 """
 
 import functools
@@ -16,6 +17,7 @@ from tocsin_node.core.model import (
     Condition,
     Job,
     JobSpec,
+    MergedPeriod,
     Origin,
     Period,
     Run,
@@ -23,11 +25,13 @@ from tocsin_node.core.model import (
     new_run,
     utc_name,
 )
+from tocsin_node.core.model.periods import single
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.events import overdue
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.rules.sharding import ties
+from tocsin_node.core.rules.undone_work import past_days
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
@@ -125,13 +129,25 @@ def _cycle(name: str, through: str) -> Rejected:
 def start(state: State, ended: Run) -> None:
     """Creates a run of each job whose `after` condition is met by the run that has just ended."""
     for run in following(state, ended):
-        _store(state, state.jobs[run.job], run)
+        if _needs_each_day(state, run):
+            waiting = state.merged_periods.get(run.job, ())
+            state.merged_periods[run.job] = (*waiting, MergedPeriod(run.name, run.uid, run.origin))
+        else:
+            store(state, state.jobs[run.job], run)
+
+
+def _needs_each_day(state: State, run: Run) -> bool:
+    """Whether a follower's run may be for several days; see merged_periods.py."""
+    period = run.origin.inherited
+    if period is None or period.count <= 1 or state.schema < schemas.FOLLOWS_EACH_DAY:
+        return False
+    return run.template.needs_every_time and dates.is_dated(run.template)
 
 
 def start_planned(state: State, name: str, upstream: str, period: Period | None) -> None:
     """Creates a run that `following` has named, unless its job was deleted since."""
     if (job := state.job(name.rpartition("/")[0])) is not None:
-        _store(state, job, new_run(job, name, _origin(state, upstream, period)))
+        store(state, job, new_run(job, name, _origin(state, upstream, period)))
 
 
 def following(state: State, ended: Run) -> Iterator[Run]:
@@ -147,10 +163,18 @@ def following(state: State, ended: Run) -> Iterator[Run]:
             continue
         if state.pauses and holds.is_retired(state, name):
             continue
-        period = ended.origin.period if state.schema >= schemas.INHERITED_PERIODS else None
+        period = done_period(ended) if state.schema >= schemas.INHERITED_PERIODS else None
         end = ended.state if state.schema >= schemas.DECIDES_AGAIN else None
         origin = _origin(state, ended.name, period, end, passed)
         yield new_run(job, _unused_name(state, job, ended), origin)
+
+
+def done_period(ended: Run) -> Period | None:
+    """The times that a run passes on. Those that it has left listed follow their own repairs."""
+    period = ended.origin.period
+    if period is not None and ended.stage.ignores_period and ended.state is RunState.SUCCEEDED:
+        return single(period.nominal_time_ms)
+    return period
 
 
 def followed_ends(spec: JobSpec, upstream: str) -> set[RunState]:
@@ -159,7 +183,7 @@ def followed_ends(spec: JobSpec, upstream: str) -> set[RunState]:
     return {end for end in FINAL_STATES if any(_accepts(after, end) for after in own)}
 
 
-def _store(state: State, job: Job, run: Run) -> None:
+def store(state: State, job: Job, run: Run) -> None:
     # Skip the run if its name is taken, which `following` allows only before schema 7. Also skip it
     # if the job is paused and `holds.cover` merges it into a run that is already waiting.
     if run.name in state.runs or (state.pauses and holds.cover(state, job, run)):
@@ -217,7 +241,13 @@ def dates_of(state: State, upstream: str, period: Period | None) -> dates.Dates:
     if period is None:
         return ()
     job = upstream.rpartition("/")[0]
-    return dates.of_time(functools.partial(_template, state), job, period.nominal_time_ms)
+    return dates_at(state, job, period.nominal_time_ms)
+
+
+def dates_at(state: State, job: str, time_ms: int) -> dates.Dates:
+    """The dates that a job's run of a scheduled time would pass on."""
+    kept_rule = functools.partial(past_days.of_decided_time, state, time_ms=time_ms)
+    return dates.of_time(functools.partial(_template, state), job, time_ms, kept_rule)
 
 
 def _template(state: State, name: str) -> JobSpec | None:

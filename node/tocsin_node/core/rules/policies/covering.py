@@ -8,10 +8,11 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 
 from tocsin_node.core import schemas
+from tocsin_node.core.command import Decision
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Job, Outcome, Range, Run, utc_name
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.policies import backlog
+from tocsin_node.core.rules.policies import backlog, same_day
 from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.run_index import RunIndex
@@ -27,8 +28,18 @@ def find(state: State, job: Job, own: RunIndex, most: int | None = None) -> str 
     Args:
         most: before `UNBROKEN_PERIODS`, look only at this many of the newest runs.
     """
-    if backlog.keeps_times(state, job):
+    return None if backlog.keeps_times(state, job) else _adjoining(state, job, own, most)
+
+
+def of_same_day(state: State, job: Job, own: RunIndex, decision: Decision) -> str | None:
+    """Like `find`, for a job that needs only each day; see same_day.py."""
+    name = _adjoining(state, job, own) if same_day.applies(state, job) else None
+    if name is None or not same_day.may_cover(job, state.runs[name], decision):
         return None
+    return name
+
+
+def _adjoining(state: State, job: Job, own: RunIndex, most: int | None = None) -> str | None:
     if state.schema < schemas.UNBROKEN_PERIODS:
         names = _waiting_newest_first(state, own, most)
     elif own.scheduled and (last := next(_ranges_newest_first(state, job.name), None)):

@@ -63,7 +63,7 @@ NAMES: dict[type, _Names] = {
         *(c.SetCalendar, c.DeleteCalendar, c.RescheduleRun, c.DismissFailures, c.CancelKey),
         *(c.UpdateRuns, c.ReconcileRuns, c.SkipHandled, c.EraseHistory, c.RenewChain),
         c.KeepLostJob,
-        *(c.RepairRuns, c.DismissRuns, c.FollowEdit, c.EraseUnlisted),
+        *(c.RepairRuns, c.DismissRuns, c.FollowEdit, c.SplitPeriod, c.EraseUnlisted),
     ),
     **_rows(
         lambda state, command: [command.run],

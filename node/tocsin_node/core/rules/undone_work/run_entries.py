@@ -5,8 +5,9 @@ from msgspec.structs import replace
 from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import Family, Period, Run
 from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.policies import same_day
 from tocsin_node.core.rules.undone_work import folding, same_work, undone
-from tocsin_node.core.store import after_results, places
+from tocsin_node.core.store import after_results, kept_days, places
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, split_of, with_parts, without
 
@@ -48,6 +49,7 @@ def build(state: State, run: Run, kind: Kind) -> Entry:
         blamed=_blamed(state, run, family),
     )
     entry = places.recorded(state, run, entry)
+    entry = kept_days.recorded(state, run, entry)
     return with_parts(entry, children.unfinished_names(run), children.done_count(family))
 
 
@@ -87,6 +89,8 @@ def settle(state: State, run: Run) -> None:
     left: list[Entry | None] = []
     for entry in folding.opened(undone.all_entries(state, run.job), period):
         if entry.run == run.name or (entry.latest_only and same_work.outdoes(state, run, entry)):
+            continue
+        if same_day.outdoes(state, run, entry):
             continue
         left.append(entry if period is None else _without(entry, period, upstream_job))
     undone.put_if_changed(state, run.job, list(filter(None, left)))

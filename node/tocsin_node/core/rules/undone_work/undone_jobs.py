@@ -5,11 +5,12 @@ from math import inf
 
 from msgspec.structs import replace
 
-from tocsin_node.core import schemas
+from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import DAY_MS, Job, JobSpec, OnExcluded, namespace_of
 from tocsin_node.core.model.periods import span
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.undone_work import undone
+from tocsin_node.core.store import kept_days
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind, Source
 
@@ -22,6 +23,8 @@ def edited(state: State, job: Job, new: JobSpec) -> None:
     """Precedes a new version of a job."""
     if _timing(job.template) != _timing(new):
         _keep_source(state, job)
+    if dates.rule_of(job.template) != dates.rule_of(new):
+        _keep_days(state, job)
 
 
 def _timing(spec: JobSpec) -> object:
@@ -49,9 +52,19 @@ def _keep_source(state: State, job: Job) -> None:
     undone.put(state, job.name, named, current_source(state, job))
 
 
+def _keep_days(state: State, job: Job) -> None:
+    """Stores with a job's times the rule for their days, which the job is losing."""
+    if state.schema < schemas.KEEPS_DAYS:
+        return
+    rule = dates.rule_of(job.template)
+    entries = [kept_days.of_entry(entry, rule) for entry in undone.all_entries(state, job.name)]
+    undone.put_if_changed(state, job.name, entries)
+
+
 def deleted(state: State, old: Job) -> None:
     """Keeps a job's entries for its return. Its listed triggered runs go, and leave a count."""
     _keep_source(state, old)
+    _keep_days(state, old)
     job = old.name
     stored = list(undone.all_entries(state, job))
     lost_count = failed_runs.listed_count(state, job) + failed_runs.dropped_count(state, job)
