@@ -128,7 +128,11 @@ async def test_the_jobs_runs_pauses_and_rows_are_those_of_the_release(cluster, d
     assert_kept(listed(cluster, "job", "list"), recorded["definitions"], timed)
     rows = [row for row in listed(cluster, "job", "list", "--undone") if row["run"] != running]
     rows = [row for row in rows if row["kind"] != "removed"]  # timers that have no worker yet
-    assert_kept(rows, recorded["undone"], TIMED_ROW_KEYS)
+    (held,) = (row for row in rows if row["kind"] == "held")
+    assert held["advice"]["command"] == "tocsin job repair pay/remind --run pay/remind/manual-ann"
+    new_advice = {key: held[key] for key in ("advice", "fix")}  # The release had no such repair.
+    expected = [row | new_advice if row["kind"] == "held" else row for row in recorded["undone"]]
+    assert_kept(rows, expected, TIMED_ROW_KEYS)
     for kind in "queue", "namespace":
         pauses = [_pauses(each) for each in listed(cluster, kind, "list")]
         assert pauses == [_pauses(each) for each in recorded[f"{kind}s"]]
