@@ -250,6 +250,8 @@ def _note_stuck(client: Client, job: str) -> None:
 def shown_work(row: UndoneWork) -> str:
     if row.kind in _COUNTED:
         return _advice.counted(row.count, _COUNTED[row.kind])
+    if row.from_time is None and not row.run:
+        return _advice.counted(row.count, "more waiting run")
     if row.from_time is None:
         return _shown_run(row.run, row.key)
     return _shown_times(row.from_time, row.to_time)

@@ -42,6 +42,7 @@ from tocsin_node.service.job_scope import JobScope
 PARTS_SHOWN = 100
 ERROR_CHARS_MAX = 200
 ROWS_PER_JOB_MAX = 1_000
+WAITING_ROWS_MAX = 1_000  # of one job's waiting runs that nothing will start
 
 _POSITION = re.compile(r"(?P<job>\S+) (?P<time_ms>[0-9]{20}) (?P<run>\S*) ")
 _REASONS = {
@@ -163,6 +164,10 @@ def _key_of(row: Row) -> str:
     return _key(row.job, row.period.from_ms if row.period else row.time_ms, row.run, row.kind)
 
 
+def _loud_first(row: Row) -> tuple[bool, int, str]:
+    return row.quiet, row.period.from_ms if row.period else row.time_ms, row.run
+
+
 def _key_of_run(run: Run) -> str:
     return _key(run.job, run.end_time_ms or 0, run.name, undone.kind_of(run))
 
@@ -231,7 +236,9 @@ class Reader:
                     if piece is not None and (key := _key_of(piece)) > after:
                         found[key] = piece
                     await self._pace.pause_if_expired()
-            found |= await self._removed_rows(job, after, most, is_wanted)
+            for row in await self._waiting_rows(job, is_wanted):
+                if (key := _key_of(row)) > after:
+                    found[key] = row
             for key in sorted(found)[:most]:
                 yield found[key]
                 await self._pace.pause_if_expired()
@@ -250,19 +257,34 @@ class Reader:
             if not self._stuck.removed.has(job, row.run)
         ]
 
-    async def _removed_rows(
-        self, job: Job, after: str, most: int, is_wanted: Callable[[bool], bool]
-    ) -> dict[str, Row]:
-        """The first rows after a position for the runs of a retired job, by their positions."""
-        first: dict[str, Row] = {}
+    async def _waiting_rows(self, job: Job, is_wanted: Callable[[bool], bool]) -> list[Row]:
+        """The rows of the waiting runs that nothing will start, such as those of a retired job.
+
+        No index sorts them, so every page reads them all. Beyond a bound they are therefore one
+        count, which takes the quiet ones first.
+        """
+        first: list[Row] = []
+        count = 0
         for row in self._stuck.removed.rows(job):
-            is_shown = not hidden_work.is_hidden(self._state, row, self._caller)
-            if is_shown and is_wanted(row.quiet) and (key := _key_of(row)) > after:
-                first[key] = row
-            if len(first) > 2 * most:
-                first = {key: first[key] for key in nsmallest(most, first)}
+            if is_wanted(row.quiet) and not hidden_work.is_hidden(self._state, row, self._caller):
+                first.append(row)
+                count += 1
+            if len(first) > 2 * WAITING_ROWS_MAX:
+                first = nsmallest(WAITING_ROWS_MAX + 1, first, key=_loud_first)
             await self._pace.pause_if_expired()
-        return first
+        if count <= WAITING_ROWS_MAX:
+            return first
+        *shown, next_row = nsmallest(WAITING_ROWS_MAX + 1, first, key=_loud_first)
+        rest = Row(
+            job.name,
+            next_row.kind,
+            next_row.time_ms,
+            "too many to list",
+            count=count - len(shown),
+            quiet=next_row.quiet,
+            fix=next_row.fix,
+        )
+        return [*shown, rest]
 
     async def _failed_runs(self, job: str, after: str, most: int) -> list[str]:
         """The first failed triggered runs after a position. None of them is quiet."""

@@ -46,7 +46,9 @@ def _candidates(state: State, commands: Sequence[object]) -> Iterator[str]:
     yield from state.altered
     for command in commands:
         if isinstance(command, DismissFailures):
-            yield from state.lines.holders.get(command.name, ())
+            # Very many holders can stay listed, so this passes over them in one step.
+            if holders := state.lines.holders.get(command.name):
+                yield from holders.difference(failed_runs.names(state, command.name))
         elif isinstance(command, DismissRuns):
             yield from command.runs
 

@@ -60,11 +60,12 @@ def last_end_ms(state: State, job: str) -> int:
     return state.failed_runs.jobs[job].failed.times.last() if count(state, job) else 0
 
 
-def names(state: State, job: str) -> Iterator[str]:
-    """Yields them in no defined order. The state may change meanwhile."""
-    if (ends := state.failed_runs.jobs.get(job)) is not None:
-        first_ms = from_ms(state, job)
-        yield from (name for name, end_ms in ends.by_run.copy().items() if end_ms >= first_ms)
+def names(state: State, job: str) -> list[str]:
+    """In no defined order."""
+    if (ends := state.failed_runs.jobs.get(job)) is None:
+        return []
+    first_ms = from_ms(state, job)
+    return [name for name, end_ms in ends.by_run.items() if end_ms >= first_ms]
 
 
 def after(state: State, job: str, end_ms: int, name: str) -> Iterator[str]:
