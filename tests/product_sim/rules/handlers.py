@@ -32,6 +32,7 @@ class Call:
     arguments: dict
     key: str
     attempt: int
+    host: str
     time: datetime
     result: str = "running"
 
@@ -63,6 +64,7 @@ class TeamWorker(WorkerProcess):
             arguments=arguments,
             key=ctx.idempotency_key,
             attempt=ctx.attempt,
+            host=self.host,
             time=sim.now(),
         )
         fate = self._fate(call)

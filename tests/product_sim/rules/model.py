@@ -147,6 +147,10 @@ class Model:
         self._definitions |= release.jobs()
         self._schedules.add((release.hour, release.zone))
         self._edit_time = self._now
+        for work in self.of(BILL):  # A day that has not begun may take its new time.
+            work.due = max(
+                work.due, _time_of(work.label, release.hour, release.zone) + self._jitter
+            )
         self._meet_holidays(self._today())
 
     def calendar_edited(self, holidays):
@@ -265,10 +269,12 @@ class Model:
 
     def unexplained(self, rows):
         """Returns the work that is owed and due, but neither runs, is listed, nor may wait."""
-        due = [work for work in self.owed() if self._is_due(work)]
         named = [row for row in rows if row.kind not in COUNTS]
-        unlisted = [work for work in due if not any(self.shows(row, work) for row in named)]
+        unlisted = [work for work in self.due() if not any(self.shows(row, work) for row in named)]
         return [work for work in unlisted if not self._may_wait(work)]
+
+    def due(self):
+        return [work for work in self.owed() if self._is_due(work)]
 
     def _is_due(self, work):
         return (work.due <= self._now or bool(work.calls)) and not work.is_running
@@ -294,6 +300,7 @@ class Model:
             or self._is_moved(work)
             or self._waits_its_turn(work)
             or self._waits_for_a_slot(work)
+            or self._waits_for_other_worker(work)
             or (work.is_refused and self._now < self._edit_time + ROLLING_DEPLOY)
         )
 
@@ -312,9 +319,12 @@ class Model:
 
     def _waits_its_turn(self, work):
         """Rule 5: "an order, a limit or the job's overlap policy"."""
-        if work.job == BILL:
-            return any(other.is_running and other.label != work.label for other in self.of(BILL))
-        return self._earlier_in_line(work) is not None
+        if work.line:
+            return self._earlier_in_line(work) is not None
+        if self._definitions.get(work.job, {"overlap": "allow"}).get("overlap") == "allow":
+            return False
+        others = (other for other in self.of(work.job) if other.label != work.label)
+        return any(other.is_running or self._waits_for_other_worker(other) for other in others)
 
     def _earlier_in_line(self, work):
         line = [other for other in self.of(work.job) if work.line and other.line == work.line]
@@ -322,8 +332,19 @@ class Model:
         return next((other for other in before if other.state is State.OWED), None)
 
     def _waits_for_a_slot(self, work):
-        """Only the small worker can export. Rule 5: "A retry waits for a busy worker"."""
-        return self.has_full_worker and (work.job == EXPORT or bool(work.calls))
+        """Only the small worker can export."""
+        return self.has_full_worker and work.job == EXPORT
+
+    def _waits_for_other_worker(self, work):
+        """Rule 5: a retry can wait for a busy worker, if the free one keeps failing its handler."""
+        if work.state is not State.OWED or not self.has_full_worker:
+            return False
+        if work.is_refused:
+            return True  # Its attempts fail without a call.
+        if not work.calls or work.calls[-1].result != "interrupted":
+            return False
+        calls = [call for other in self.of(work.job) for call in other.calls]
+        return sum(call.host == "large" and call.result != "succeeded" for call in calls) >= 2
 
 
 def _time_of(day, hour, zone):

@@ -299,7 +299,9 @@ class Play(simulation.Simulation):
     def _is_ready(self, work):
         """Only decides which rule is broken: whether the cluster still has a run for a trigger."""
         runs = self.client.list_runs(work.job) if isinstance(work.label, str) else ()
-        return any(run.name == work.run and not run.end_time for run in runs)
+        waiting = [run for run in runs if run.name == work.run and not run.end_time]
+        self.note(f"waiting: {waiting}")
+        return bool(waiting)
 
     def _unexplained(self):
         self.rows = list(self.client.list_undone(f"{TEAM}/"))
@@ -397,6 +399,6 @@ class Play(simulation.Simulation):
                 gap = " --gap" * any(row.kind == "gap" for row in self.rows)
                 self.command(f"job repair {TEAM}/{gap} --yes --no-wait", codes=actions.REPAIRED)
                 self.review()
-        for work in self.model.owed():
+        for work in self.model.due():
             self.report(2, f"no repair finishes {work}")
         self.run_for(0)
