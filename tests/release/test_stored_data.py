@@ -129,7 +129,7 @@ def test_the_fixtures_cover_every_command_record_section_and_enum_value(release)
         unused |= {"founding", "running", "copying", "installing", "discarded", "purged"}
         unused |= {"move", "shard removal"}
     # Readers compute these kinds of undone work.
-    values -= {"stuck", "retrying", "dropped", "retried", "held", "removed"}
+    values -= {"stuck", "retrying", "failing", "dropped", "retried", "held", "removed"}
     assert values - in_journal - in_snapshot == unused
 
 

@@ -42,6 +42,8 @@ async def web(tmp_path, monkeypatch):
                 run = await web.client.trigger("red/a", request_id=each, key=f"secret-{each}")
                 await ended(web, run)
                 assert b"logged" in await web.read(run.name)  # waits for its upload
+                if run.name == OLD:
+                    await web.client.dismiss("red/a", run=OLD)  # A listed run is not evicted.
             assert await web.teams.server.group.archive.flush(DEADLINE_S)
             yield web
 

@@ -5,11 +5,14 @@ from datetime import UTC, datetime
 
 from tests.support.web_steps import ended, page, tocsin, web  # noqa: F401
 from tocsin import After, Cron, Job
+from tocsin_node.core import schemas
 
 # ruff: noqa: F811
 
 
-async def test_an_unrepaired_time_and_dropped_runs_are_listed_until_dismissed(web):
+async def test_an_unrepaired_time_and_dropped_runs_are_listed_until_dismissed(web, monkeypatch):
+    # As in the previous release, `keep_runs` then drops the fixture's failed run.
+    monkeypatch.setattr(schemas, "RETAINS_LISTED_WORK", 99)
     client, past = web.client, datetime(2020, 1, 1, tzinfo=UTC)
     await client.update_job("red/extract", schedules=[Cron("0 0 1 1 *")], keep_runs=1)
     await client.create_job(
