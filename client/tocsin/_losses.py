@@ -70,6 +70,13 @@ def kept_suffix(losses: Losses) -> str:
     return suffix(replace(losses, archived_run_count=0, kept_run_count=0), "keeping")
 
 
+def retired_suffix(losses: Losses) -> str:
+    """What follows the word "retired". Without work, only a task is retired."""
+    if losses.owed_count == 0:
+        return " for a day, because old code may still trigger it"
+    return f" until its work is done{kept_suffix(losses)}"
+
+
 def losses_json(losses: Losses) -> dict[str, int | bool | None]:
     return {
         "timerCount": losses.timer_count,

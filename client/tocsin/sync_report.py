@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from tocsin._losses import Losses, kept_suffix, suffix
+from tocsin._losses import Losses, retired_suffix, suffix
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -19,7 +19,8 @@ class SyncReport:
         resumed: Jobs that an earlier sync retired, and that are declared again.
         deleted: Jobs that are no longer declared.
         paused: Jobs that are no longer declared and are retired, each with its number of unfinished
-            runs. They are deleted once those and their undone work are done or dismissed.
+            runs. They are deleted once those and their undone work are done or dismissed. A task
+            stays for at least a day.
         kept: Jobs that are no longer declared, but that a person paused. No sync deletes them.
         diff: The changed settings and times, as `tocsin job diff` prints them.
         warnings: Jobs that will not run, options that probably do not have the intended effect,
@@ -53,7 +54,7 @@ class SyncReport:
         lines += [f"~ {name}: declared again, so it is resumed" for name in self.resumed]
         lines += [f"- {name}{suffix(lost[name])}" for name in self.deleted]
         lines += [
-            f"! {name}: retired until its work is done{kept_suffix(lost[name])}"
+            f"! {name}: retired{retired_suffix(lost[name])}"
             for name in self.paused
             if name not in self.kept
         ]

@@ -259,7 +259,7 @@ def test_a_sync_keeps_a_removed_job_that_a_person_paused(client, hold):
     job = client.get_job("purge")
     assert (job.paused, job.held, job.after) == (True, hold, ())
     client.resume_job("purge")
-    assert app(up={}).sync(client).deleted == ("default/purge",)
+    assert app(up={}).sync(client).paused == {"default/purge": 0}  # It has become a task.
 
 
 async def test_a_job_that_its_failures_paused_is_retired_like_any_other(cluster, client):
@@ -274,7 +274,9 @@ async def test_a_job_that_its_failures_paused_is_retired_like_any_other(cluster,
     assert app(b=HOURLY).sync(client, force=True).paused == {"default/a": 0}
     assert client.get_job("a").retired
     client.dismiss("a")
-    assert app(b=HOURLY).sync(client).deleted == ("default/a",)
+    await cluster.advance("10m")
+    await cluster.advance("1d")
+    assert names(client) == ["b"]
 
 
 @pytest.mark.parametrize(
@@ -282,7 +284,7 @@ async def test_a_job_that_its_failures_paused_is_retired_like_any_other(cluster,
     [
         (
             "job apply -f {} --prune --namespace default --yes",
-            "{{job: {}, command: 'true'}}\n---\n",
+            "{{job: {0}, cron: '0 7 * * *', command: 'echo {0}'}}\n---\n",
         ),
         ("crontab import {} --prune", "0 7 * * * echo {}\n"),
     ],

@@ -53,9 +53,10 @@ def test_the_advice_keeps_both_environments(client):
 def test_allow_empty_is_needed_only_once(client):
     client.trigger("production/receipt")
     report = shop("staging").sync(client, allow_empty=True)
-    assert (report.deleted, report.paused) == (("production/digest",), {"production/receipt": 1})
+    retired = {"production/digest": 0, "production/receipt": 1}
+    assert (report.deleted, report.paused) == ((), retired)
     assert report.renames == ()  # their advice would store staging's code under production's names
-    assert shop("staging").sync(client).paused == {"production/receipt": 1}
+    assert shop("staging").sync(client).paused == retired
 
 
 def test_each_emptied_namespace_is_named_although_another_stays(client):

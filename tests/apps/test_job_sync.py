@@ -53,7 +53,8 @@ def test_a_redeploy_adds_changes_renames_and_removes(client):
     report = second.sync(client)
     assert replace(planned, dry_run=False) == report
     assert (report.created, report.updated) == (("default/new",), ("default/changed",))
-    assert report.deleted == ("default/gone", "default/old")
+    assert (report.deleted, report.paused) == (("default/old",), {"default/gone": 0})
+    client.delete_job("gone")
     assert "~ default/changed\n  - priority: 5\n  + priority: 9\n" in str(report)
     assert names(client) == ["changed", "kept", "new"]
     assert str(second.sync(client)) == "shop: 3 unchanged"
@@ -169,7 +170,8 @@ def test_a_job_that_another_runs_after_is_not_removed(client):
     with pytest.raises(SyncError, match="dependency cycle"):
         app(down={"after": "up"}, up={"after": "down"}).sync(client)
     client.delete_job("manual")
-    assert len(app().sync(client, allow_empty=True).deleted) == 2
+    report = app().sync(client, allow_empty=True)
+    assert (report.deleted, report.paused) == (("default/down",), {"default/up": 0})
 
 
 def test_a_sync_needs_an_application_name(client):
@@ -236,7 +238,7 @@ def deploy(tmp_path, monkeypatch, client):
 
 
 ONE = "@worker.job(every='1h')\ndef one(): ...\n"
-TWO = "@worker.job\ndef two(): ...\n"
+TWO = "@worker.job(every='2h')\ndef two(): ...\n"
 
 
 def test_the_command_prints_the_difference_and_fails_on_a_refusal(deploy, client):

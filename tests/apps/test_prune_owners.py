@@ -50,7 +50,8 @@ async def test_all_owners_prunes_everything(shared):
     shared.tocsin("job apply -f - --all-owners", code=2)
     assert "- red/remind" in shared.tocsin(f"job diff {PRUNE} --all-owners", code=9).stdout
     shared.tocsin(f"job apply {PRUNE} --all-owners --yes")
-    assert await shared.names() == {"kept"}
+    assert await shared.names() == {"kept", "remind"}
+    assert (await shared.client.get_job("red/remind")).retired
 
 
 async def test_a_label_that_names_the_owner_selects_its_jobs(shared):
@@ -99,7 +100,7 @@ async def test_undoing_a_deploy_removes_its_jobs_and_keeps_every_owner(shared):
     await shared.cluster.advance(5)
     good = shared.cluster.now.isoformat()
     await shared.cluster.advance(5)
-    await shared.client.apply_job(shared.remind.as_job("added"))
+    await shared.client.apply_job(shared.remind.as_job("added", cron="@monthly"))
     export = shared.tocsin(f"job export red/ --as-of {good}")
     options = re.search(r"without (--prune --all-owners)", export.stderr)[1]
     shared.tocsin(f"job apply -f - {options} --namespace red --yes", export.stdout)

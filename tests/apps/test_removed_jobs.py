@@ -73,8 +73,9 @@ class Shop:
         except NotFound:
             return False
 
-    async def await_deletions(self):
-        """The leader checks twice, some minutes apart."""
+    async def await_deletions(self, *, of_tasks=False):
+        """The leader checks twice, some minutes apart. A task first stays for a day."""
+        await self.cluster.advance("1d" if of_tasks else 0)
         for _ in range(2):
             await self.cluster.advance("5m")
 
@@ -151,7 +152,7 @@ async def test_a_retired_job_finishes_its_timers_and_is_then_deleted(shop, count
     await shop.cluster.advance("2m")
     assert shop.labels("refund") == list(range(count + 1))
     assert await shop.exists("refund")
-    await shop.await_deletions()
+    await shop.await_deletions(of_tasks=True)
     assert not await shop.exists("refund")
 
 
@@ -172,7 +173,7 @@ async def test_timers_without_a_worker_are_listed_and_page_once_due(shop, count)
     assert len(await shop.rows()) == count - 1
     await shop.client.dismiss("shop/refund")
     assert await shop.rows() == []
-    await shop.await_deletions()
+    await shop.await_deletions(of_tasks=True)
     assert not await shop.exists("refund")
 
 
@@ -478,5 +479,26 @@ async def test_a_new_leader_completes_the_deletion_of_a_retired_job():
         await shop.deploy()
         await cluster.kill_leader()
         await cluster.advance("2m")
-        await shop.await_deletions()
+        await shop.await_deletions(of_tasks=True)
         assert (shop.labels("refund"), await shop.exists("refund")) == ([1], False)
+
+
+@pytest.mark.parametrize("is_served", [False, True])
+async def test_an_idle_task_accepts_the_triggers_of_old_code_for_a_day(shop, is_served):
+    await shop.deploy(refund={})
+    dry_run = await shop.release(repay={}).sync_async(shop.client, dry_run=True)
+    report = await shop.deploy(repay={})
+    assert dry_run.paused == report.paused == {"shop/refund": 0}
+    assert "shop/refund: retired for a day" in str(report)
+    await shop.cluster.advance("23h")
+    await shop.deploy(repay={})
+    await shop.refunds([7])
+    if not is_served:
+        await shop.cluster.advance("2h")
+        assert await shop.rows() == [("removed", False)]
+    await shop.serve("refund")
+    await shop.cluster.advance("1h")
+    assert shop.labels("refund") == [7]
+    await shop.await_deletions()
+    await shop.await_deletions()
+    assert not await shop.exists("refund")

@@ -77,7 +77,7 @@ def test_a_team_deploys_fails_and_repairs(onboard, tmp_path):
 
 def test_a_prune_removes_only_what_the_files_lack(onboard, tmp_path):
     team = onboard("pruning")
-    team.tocsin("job create old --command true")
+    team.tocsin("job create old --command true --cron @yearly")
     assert "--namespace" in team.tocsin("job apply -f - --prune -y", 2, stdin=jobs(tmp_path)).stderr
     for _ in range(2):
         team.tocsin("job apply -f - --prune --namespace pruning -y", stdin=jobs(tmp_path))
@@ -116,9 +116,10 @@ def test_a_prune_with_a_second_namespace_is_refused(onboard, tmp_path, role, cod
 def test_an_admin_can_still_move_a_job_to_default_by_dropping_its_namespace(onboard):
     team = onboard("moving")
     prune = "job apply -f - --prune --label set=moving --allow-empty -y"
+    keys = {"labels": {"set": "moving"}, "cron": "@yearly"}
     for name in "moving/export", "export":
         job = {"job": name, "command": "true", "queue": "moving" if "/" in name else "default"}
-        team.tocsin(prune, who="admin", stdin=json.dumps([job | {"labels": {"set": "moving"}}]))
+        team.tocsin(prune, who="admin", stdin=json.dumps([job | keys]))
     listed = team.tocsin("job list --filter label.set=moving -o name", who="admin")
     assert listed.stdout.split() == ["default/export"]
 

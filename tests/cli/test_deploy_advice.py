@@ -159,7 +159,7 @@ def test_a_job_that_a_sync_does_not_own(team):
 
 def test_a_timer_of_a_job_that_a_rollback_removed(team):
     prune = f"--prune --namespace {team.name} --yes"
-    team.deploy("old")
+    team.deploy("old", cron="@yearly")
     team.trigger("old", "--delay 1h")
     team.tocsin(f"namespace pause {team.name}")
     team.deploy(options=prune)

@@ -1,7 +1,11 @@
 """A team rolls back a rename whose nights are partly done. Judged by what it charges."""
 
+import re
+from datetime import UTC, datetime
+
 import pytest
 
+from tests.docs.pages import ROOT
 from tests.docs.test_team_mistakes import RENAMED, SYNC, sync, tocsin
 from tests.docs.test_team_path import GOOD, edited, team  # noqa: F401
 from tocsin.errors import SyncError
@@ -17,6 +21,12 @@ WITH_BOTH = f"""{GOOD}
 def charge(ctx: Context, day: date) -> None:
     bill(ctx, day)
 """
+
+
+UNDO_A_RENAME = re.findall(
+    r"`(tocsin job (?:repair|dismiss) [^`]+)`",
+    (ROOT / "docs/guide/deploying.md").read_text().partition("### Undo a rename")[2],
+)
 
 
 async def roll_back(team):
@@ -48,12 +58,53 @@ async def test_each_customer_is_billed_once(team, dismisses_first, resumes_first
     await team.cluster.advance("1h")
     await team.follow(("tocsin job repair charge --yes", None))
     tocsin(team, "job dismiss bill")
+    await team.follow(("tocsin job repair report --gap", None))
+    assert sorted(day.day for day in team.shop.reports) == [2, 3, 4]
     nights = ["2027-01-02", "2027-01-03", "2027-01-04"]
     customers = team.shop.customer_ids()
     assert team.shop.charges == {f"{night}/{each}": 1 for night in nights for each in customers}
     assert "reconcile" not in output
     assert "before you resume" not in output
     assert list(team.client().list_undone("pay")) == []
+
+
+WITH_TIMERS = edited(
+    edited(BUGGY, "def remind(", "def nudge("), "    remind.using", "    nudge.using"
+)
+WITH_ALL = f"""{WITH_BOTH}
+
+@worker.job
+def nudge(ctx: Context, customer: str) -> None:
+    remind(ctx, customer)
+"""
+
+
+async def test_the_steps_of_the_guide_do_each_day_and_timer_once(team):
+    """`bill` and `remind` were renamed. Each of their names gets a timer."""
+    team.billing.set_reminder("acme", datetime(2027, 1, 3, 12, tzinfo=UTC))
+    await team.deploy(WITH_TIMERS, (f"tocsin {SYNC} --force", None))
+    team.billing.set_reminder("globex", datetime(2027, 1, 3, 12, tzinfo=UTC))
+    team.billing.set_reminder("initech", datetime(2027, 1, 6, tzinfo=UTC))
+    await team.cluster.advance("2027-01-03T00:00:01Z")
+    tocsin(team, "namespace pause pay")
+    await team.cluster.advance("1d")
+    await team.deploy(GOOD, (f"tocsin {SYNC}", None))
+    tocsin(team, "namespace resume pay")
+    await team.cluster.advance("1d")
+
+    await team.deploy(WITH_ALL, (f"tocsin {SYNC}", None))
+    assert "must succeed first" in tocsin(team, "job repair report --gap --dry-run")
+    for command in UNDO_A_RENAME:
+        await team.follow((command, None))
+        await team.cluster.advance("1h")
+    await team.cluster.advance("2027-01-06T12:00:00Z")
+    await team.deploy(GOOD, (f"tocsin {SYNC}", None))
+    await team.cluster.advance("2027-01-07T13:00:00Z")
+
+    assert len(team.keys.pop(("pay/nudge", None, ""))) == 2
+    team.assert_billed_once(range(2, 8))
+    assert sorted(team.shop.reminders) == ["acme", "globex", "initech"]
+    assert {"pay/charge", "pay/nudge"}.isdisjoint(job.name for job in team.client().list_jobs())
 
 
 async def test_the_list_shows_what_is_left_and_how_to_finish_it(team):

@@ -383,10 +383,11 @@ async def test_a_repair_runs_the_followers_that_a_bad_after_did_not_start(shop, 
     await shop.client.trigger("shop/bill", request_id="extra")
     await shop.cluster.advance("2h")
     shop.stop()
-    assert "listed 3" in shop.follow(shop.deploy("good", mail=good, **others), "job reconcile")
+    output = shop.deploy("good", mail=good, **others)
+    assert "from following 3 runs" in output
     assert "listed" not in shop.tocsin("job reconcile shop/")
     await shop.resume()
-    shop.tocsin("job repair shop/ --yes --no-wait")
+    shop.follow(output, "job repair")
     await shop.cluster.advance(60)
     followed = sorted(call.context.upstream_run.rpartition("/")[2] for call in shop.calls)
     assert followed == ["20270101T020000Z", "20270101T030000Z", "manual-extra"]

@@ -90,7 +90,8 @@ def test_at_accepts_a_delay(run, client):
 
 
 def test_prune_needs_a_scope_and_consent(run, client):
-    run("job apply -f f", {"f": jobs("a/old", "b/other") + jobs("b/mine", extra="labels: {t: x}")})
+    old = jobs("a/old", "b/other", extra="cron: '@yearly'")
+    run("job apply -f f", {"f": old + jobs("b/mine", extra="labels: {t: x}\ncron: '@monthly'")})
     prune = "job apply -f f --prune"
     run(f"{prune} --yes --namespace ''", {"f": jobs("a/new")}, 2)
     assert "would delete" in run(f"{prune} --namespace a --dry-run").stdout

@@ -13,6 +13,9 @@ from tocsin_node.service import newer_fields
 
 # Fields that an older leader may ignore, by the reason.
 EXEMPT: dict[str, str] = {
+    "A resume must work during an upgrade, and the deploy has printed the same advice": (
+        "ResumeQueueRequest.require_reconciled"
+    ),
     "A weaker pause is better than none, and the response shows which it is": (
         "PauseJobRequest.hold_triggers"
     ),

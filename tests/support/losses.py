@@ -96,7 +96,7 @@ async def site(monkeypatch, tmp_path):
         await cluster.serve(worker)
         site = Site(cluster, tmp_path)
         await site.create("red/busy", timers=3)
-        await site.create("red/idle")
+        await site.create("red/idle", schedules=[Cron("0 0 1 2 *")])  # A prune would keep a task.
         await site.create("red/kept", schedules=[Cron("@yearly")])
         await site.create("red/ops", notify=Notify(["OVERDUE"]), labels={"tocsin.owner": ""})
         yield site

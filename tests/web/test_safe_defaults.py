@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.support.async_waiting import until
 from tests.support.web_cluster import web_cluster
 
 pytestmark = pytest.mark.slow
@@ -43,3 +44,19 @@ async def test_a_deletion_erases_history_only_on_request(site):
         await site.client.apply_job(name, handler="work")
         await post(site, "DeleteJob", name=name, **fields)
         assert bool(removed.of(f"default/{name}")) == is_kept
+
+
+async def test_a_resume_starts_the_times_of_a_replaced_schedule_only_on_request(site):
+    await site.client.pause_queue("default", kind="NAMESPACE")
+    await site.client.apply_job("bill", handler="work", every="1s")
+
+    async def has_fired():
+        return (await site.client.get_job("bill")).active_run_count
+
+    await until(has_fired, "a run of the wrong schedule")
+    await site.client.apply_job("bill", handler="work", cron="@yearly")
+    body = {"name": "default", "kind": "QUEUE_KIND_NAMESPACE"}
+    refused = await site.http("/v1/QueueService/ResumeQueue", body)
+    assert b"NOT_RECONCILED" in refused.content
+    forced = await site.http("/v1/QueueService/ResumeQueue", body | {"requireReconciled": False})
+    assert forced.status == 200, forced.content

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from tocsin._deploy import retiring
-from tocsin._deploy.owners import owes_work
+from tocsin._deploy.owners import outlasts_removal
 from tocsin._deploy.plan import Plan
 from tocsin._deploy.stranded import stranded_by_edits
 from tocsin._deploy.undo import removal_warnings
 from tocsin._owner_labels import from_file
-from tocsin._specs.job_documents import Document
+from tocsin._specs.job_documents import Document, layers
 from tocsin.errors import Conflict, FailedPrecondition, NotAllowed, NotFound
 from tocsin.types import Job, JobResult
 lazy from tocsin.client import Client
@@ -54,7 +54,7 @@ def predict(client: Client, plan: Plan) -> Outcome:
     if not all(result.ok for result in plan.results):
         return outcome
     for job in plan.obsolete:
-        is_retired = plan.source.cause is not None and owes_work(job, plan.lost[job.name])
+        is_retired = plan.source.cause is not None and outlasts_removal(job, plan.lost[job.name])
         _add_removal(outcome, job.name, remaining=job if is_retired else None)
     return outcome
 
@@ -74,9 +74,11 @@ def finish(
     outcome = Outcome(results)
     refused = {result.name for result in results if not result.ok}
     returning = set(plan.returning) - refused
-    for document in plan.documents:
-        if document.name in returning and _resume(client, document):
-            outcome.verbs[document.name] = "resume"
+    # Followers come first, because a resumed job's waiting runs start at once, and may end at once.
+    for layer in reversed(layers([each for each in plan.documents if each.name in returning])):
+        for document in layer:
+            if _resume(client, document):
+                outcome.verbs[document.name] = "resume"
     if not refused:
         _remove_all(client, plan, outcome, advance)
     stored = (answer for name, answer in plan.answers.items() if name not in refused)

@@ -18,10 +18,17 @@ def is_retired(job: Job, *causes: PauseCause) -> bool:
 
 
 def owes_work(job: Job, lost: Losses) -> bool:
-    """Whether a deploy would retire a job instead of deleting it."""
+    """Whether a job has unfinished or undone work that its deletion would lose."""
     if lost.owed_count is None:
         return bool(job.active_run_count or job.undone_count)
     return lost.owed_count > 0
+
+
+def outlasts_removal(job: Job, lost: Losses) -> bool:
+    """Whether a deploy would retire a job instead of deleting it. Old code may trigger a task."""
+    is_task = not (job.schedules or job.fixed_delay or job.after or job.notify)
+    can_retire = job.retired or job.paused_by in (None, PauseCause.FAILURES)
+    return owes_work(job, lost) or (is_task and can_retire)
 
 
 def kept_line(job: Job) -> str:

@@ -218,6 +218,7 @@ def _renames(plan: Plan, code: Code, name_option: Callable[[str], str]) -> Itera
     emptied = emptied_namespaces(plan)
     gone = [job for job in (*plan.obsolete, *plan.kept) if namespace_of(job.name) not in emptied]
     created = [answer for answer in plan.answers.values() if answer.created]
+    created += (replace(plan.answers[name], returned=True) for name in plan.returning)
     return rename_hints(gone, created, name_option, is_for_dev=code.is_for_dev)
 
 

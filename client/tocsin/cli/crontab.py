@@ -22,8 +22,7 @@ from tocsin._deploy import plan as deploy
 from tocsin._deploy.batches import validate_all
 from tocsin._deploy.doubles import Double
 from tocsin._deploy.outcome import Outcome, finish, predict
-from tocsin._deploy.owners import DEPLOYS, is_retired
-from tocsin._deploy.removals import newly_removed
+from tocsin._deploy.owners import DEPLOYS, is_paused_by_a_person, is_retired
 from tocsin._deploy.team import team_jobs, with_queues_kept
 from tocsin._imports.report import LEASE
 from tocsin._input.files import (
@@ -34,7 +33,7 @@ from tocsin._input.files import (
     source_name,
 )
 from tocsin._input.tree import Node
-from tocsin._losses import Losses, kept_suffix, losses_json, suffix, total
+from tocsin._losses import Losses, losses_json, retired_suffix, suffix, total
 from tocsin._owner_labels import owner_label
 from tocsin._scripts import CRONTAB_LABEL
 from tocsin._specs.job_documents import Document, namespace_of
@@ -101,7 +100,7 @@ def _source(gone: Sequence[Job]) -> deploy.Source:
     def doubled(found: Sequence[Double]) -> str:
         """--prefix comes first, because --prune would remove the jobs of another host's file."""
         new, stored = found[0]
-        removed = " ".join(job.name for job in newly_removed(gone))
+        removed = " ".join(job.name for job in gone if not is_paused_by_a_person(job))
         return (
             f"{new.name} is new, but has the command or schedule of {stored.name}, whose line is "
             "gone; both would run. If this is another host's or user's crontab, give it a name "
@@ -387,7 +386,7 @@ def _document(step: _Step) -> Document:
 def _note_outcome(client: Client, plan: deploy.Plan, outcome: Outcome, *, done: bool) -> None:
     for name in outcome.names("retire"):
         verb = "retired" if done else "would retire"
-        _output.note(f"{verb} {name} until its work is done{kept_suffix(plan.lost[name])}")
+        _output.note(f"{verb} {name}{retired_suffix(plan.lost[name])}")
     changed = [document.job for document in plan.changed()]
     note_schedules(client, changed, plan.outlooks.stopped(), warn=False)
     for note in plan.notes:

@@ -239,10 +239,12 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     @click.argument("name", type=name_type, shell_complete=names_of)
     @global_options
     @pass_settings
-    def resume(settings: Settings, /, *, name: str, team: bool = False) -> None:
+    def resume(
+        settings: Settings, /, *, name: str, team: bool = False, force: bool = False
+    ) -> None:
         with settings.client() as client:
             warnings = resume_warnings(client, name, kind)
-            found = client.resume_queue(name, kind, team=team)
+            found = client.resume_queue(name, kind, team=team, force=force)
         _show(settings, found)
         for warning in warnings:
             _output.note(f"warning: {warning}")
@@ -254,6 +256,9 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     for command in (pause, resume) if kind is QueueKind.NAMESPACE else ():
         text = "Act on the team's pause, not the admin's. Implied unless you are an admin."
         command.params.insert(1, click.Option(["--team"], is_flag=True, help=text))
+    if kind is QueueKind.NAMESPACE:
+        text = "Keep the runs and times of replaced definitions, instead of running job reconcile."
+        resume.params.insert(2, click.Option(["--force"], is_flag=True, help=text))
 
     _describe(
         resume,

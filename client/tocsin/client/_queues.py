@@ -124,6 +124,7 @@ class QueueCalls(ServiceCalls):
         kind: QueueKind | str = QueueKind.QUEUE,
         *,
         team: bool = False,
+        force: bool = False,
         request_id: str | None = None,
     ) -> Queue:
         """Resumes dispatching the runs of a queue or namespace, in order and within its limits.
@@ -132,8 +133,14 @@ class QueueCalls(ServiceCalls):
 
         Args:
             team: End the team's pause, not the admin's. Implied unless the caller is an admin.
+            force: Resume a namespace without `reconcile_runs`, and so keep the runs and times that
+                its jobs had before they were changed during the pause.
+
+        Raises:
+            FailedPrecondition: The namespace needs `reconcile_runs` first, or `force`.
         """
         request = queue_pb2.ResumeQueueRequest(
+            require_reconciled=not force,
             kind=_convert.to_queue_kind(kind),
             name=name,
             team=team,

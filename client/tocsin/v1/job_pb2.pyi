@@ -3977,8 +3977,8 @@ class OccurrenceRange(_message.Message):
     run: _builtins.str
     """The covering run, for COALESCED."""
     reason: _builtins.str
-    """For SKIPPED and MISSED: `overlap`, `pause`, `deadline`, `max_runs`, `excluded`, `misfire` or
-    `handled` (see SkipHandled).
+    """For SKIPPED and MISSED: `overlap`, `pause`, `deadline`, `max_runs`, `excluded`, `misfire`,
+    `deleted` (the job was retired) or `handled` (see SkipHandled).
     """
     job_version: _builtins.int
     """The version of the job that scheduled these times."""

@@ -501,6 +501,7 @@ class ResumeQueueRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     TEAM_FIELD_NUMBER: _builtins.int
+    REQUIRE_RECONCILED_FIELD_NUMBER: _builtins.int
     kind: Global___QueueKind.ValueType
     """Whether `name` is a queue or a namespace. Default: a queue."""
     name: _builtins.str
@@ -511,6 +512,11 @@ class ResumeQueueRequest(_message.Message):
     """
     team: _builtins.bool
     """End the team's pause of a namespace, not the admin's. Implied unless the caller is an admin."""
+    require_reconciled: _builtins.bool
+    """For a namespace, fail with NOT_RECONCILED if a job that was changed during the pause has work
+    that only its earlier definition had, or lacks times that this did not have. ReconcileRuns
+    corrects both. Default: false, but true over HTTP.
+    """
     def __init__(
         self,
         *,
@@ -518,10 +524,11 @@ class ResumeQueueRequest(_message.Message):
         name: _builtins.str = ...,
         request_id: _builtins.str = ...,
         team: _builtins.bool = ...,
+        require_reconciled: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "request_id", b"request_id", "team", b"team"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "request_id", b"request_id", "require_reconciled", b"require_reconciled", "team", b"team"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

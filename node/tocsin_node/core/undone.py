@@ -110,13 +110,17 @@ class Entry(Record, frozen=True):
     repeats: Annotated[tuple[int, ...], Since(13)] = ()
     # As in `Origin`, but without their time, which is that of `period`. So entries can be folded.
     upstream_dates: Annotated[tuple[RunDate, ...], Since(13)] = ()
-    # Its one time is not in the ledger, because a bad schedule lacked it; see planning/surplus.py.
+    # Its times are not in the ledger, as a bad schedule lacked them; see planning/displaced.py.
     is_displaced: Annotated[bool, Since(13)] = False
     # Its run was never created, so the entry has all its input; see planning/missed_followers.py.
     is_missed_follower: Annotated[bool, Since(13)] = False
     position_high: Annotated[int, Since(14)] = 0  # of `place`, as in `Origin`
     # Set if the days of its times do not follow from its job's definition; see store/kept_days.py.
     day_rule: Annotated[DayRule | None, Since(14)] = None
+    # For a gap: only a run that followed the same upstream job settles its time.
+    has_own_series: Annotated[bool, Since(14)] = False
+    # Set with `is_missed_follower` if the upstream run had yet to succeed when this was listed.
+    is_detached: Annotated[bool, Since(14)] = False
 
     @property
     def is_triggered(self) -> bool:
@@ -206,6 +210,13 @@ class Remainder(Record, frozen=True):
 
     period: Period
     pieces: tuple[Period, ...]
+
+
+class LateSuccess(Record, frozen=True):
+    """A run that succeeded while its job was retired, and so may have started no follower."""
+
+    period: Period
+    end_time_ms: int
 
 
 class WriteOff(Record, frozen=True):

@@ -1,24 +1,50 @@
-"""The leader loop that deletes each retired job once it owes no more work."""
+"""The leader loop that deletes each retired job once it owes no more work.
+
+A deploy stores the jobs before it has replaced every process, and the old ones still trigger the
+tasks that it removed. A deleted task would refuse those triggers, and nothing would list them. So
+a task is retired even if it is idle, and stays for a day.
+"""
 
 import logging
 
 from tocsin_node.core.command import DeleteJob, RequestKey
-from tocsin_node.core.model import Job
+from tocsin_node.core.model import DAY_MS, Job
 from tocsin_node.core.result import HALTED, Reason, Rejected
 from tocsin_node.core.rules.definitions import retiring
 from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import LeaderLoop
+from tocsin_node.planning import missed_followers
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 CHECK_MS = 5 * 60_000
-# A job stays for this long without work. Until then, a caller that waits for its last run can read
-# the result, and old code in a rolling deploy can still trigger it.
+# A job stays for this long without work, so that a caller who waits for its last run can read it.
 GRACE_MS = 4 * 60_000
+TASK_KEPT_MS = DAY_MS
 
 _EXPECTED = HALTED | {Reason.JOB_NOT_FOUND, Reason.ETAG_MISMATCH, Reason.STALE_PLAN}
 
 log = logging.getLogger(__name__)
+
+
+def is_task(job: Job) -> bool:
+    """Whether only a trigger starts a job."""
+    spec = job.template
+    return not (spec.written_schedules or spec.fixed_delay_ms or spec.after or spec.notify)
+
+
+def deletion(state: State, key: RequestKey, job: Job, version: int) -> DeleteJob:
+    """The command that completes a job's removal by a deploy."""
+    return DeleteJob(
+        key,
+        job.name,
+        version,
+        cancel_active=False,
+        keep_archived_runs=True,
+        is_removal=True,
+        late_successes=missed_followers.late_successes(state, job),
+    )
 
 
 class Retirements(LeaderLoop):
@@ -57,20 +83,14 @@ class Retirements(LeaderLoop):
                 continue
             since_ms = self._idle_since_ms.get((name, job.version), now_ms)
             idle_since_ms[name, job.version] = since_ms
-            if now_ms - since_ms >= GRACE_MS:
+            is_kept = is_task(job) and now_ms < state.pauses[name].retired_ms + TASK_KEPT_MS
+            if now_ms - since_ms >= GRACE_MS and not is_kept:
                 await self._delete(job)
         self._idle_since_ms = idle_since_ms
         await self._wake.wait(CHECK_MS if self._has_retired else None)
 
     async def _delete(self, job: Job) -> None:
-        command = DeleteJob(
-            RequestKey("", b""),
-            job.name,
-            job.version,
-            cancel_active=False,
-            keep_archived_runs=True,
-            is_removal=True,
-        )
+        command = deletion(self._replica.state, RequestKey("", b""), job, job.version)
         (result,) = await self._replica.execute_many([command], reserved=True)
         if isinstance(result, Rejected) and result.reason not in _EXPECTED:
             log.error("cannot delete retired job %s: %s", job.name, result.message)

@@ -32,7 +32,7 @@ from tocsin_node.schedule import Exclusion, exclusion_of
 
 _RAN = (Outcome.RUN, Outcome.COALESCED)
 _UNSUCCESSFUL = (RunState.FAILED, RunState.CANCELLED)
-_PASSED_OVER = ("pause", "backlog", "max_runs")
+_PASSED_OVER = ("pause", "backlog", "max_runs", "deleted")
 FAULTS_MAX = 1_000  # most faults that are listed; all are counted
 
 

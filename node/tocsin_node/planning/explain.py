@@ -52,6 +52,7 @@ _SKIP_WORDS = {
     "deadline": "skipped: its start deadline passed before a worker had a free slot",
     "pause": "skipped: the job was paused, and then got a new schedule or was resumed with --skip",
     "backlog": "skipped: the job's schedule changed while this time waited for earlier runs",
+    "deleted": "skipped: a deploy had removed the job",
     HANDLED: "skipped: it was handled before a restore, according to cluster resume --skip-until",
     EXCLUDED: "skipped: a calendar of the job excludes it",
 }

@@ -5,14 +5,23 @@ or a result. Only a job's latest deletion is known, because its results are dele
 """
 
 import dataclasses
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tocsin_node.core.model import SECOND_MS, Condition, Job, JobSpec, ScheduleKind, namespace_of
+from tocsin_node.core.command import Decision
+from tocsin_node.core.model import (
+    SECOND_MS,
+    Condition,
+    Job,
+    JobSpec,
+    Run,
+    ScheduleKind,
+    namespace_of,
+)
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store import after_results
@@ -60,6 +69,7 @@ class Gap:
         created: some jobs that the deleting deploy created, which may have done the work.
         listed: the intervals that are on the list of undone work, so that a repair runs them.
         rivals: like `created`, for all of the job's gaps on that list.
+        upstream: for an `after` job, the job from which it inherits the times.
     """
 
     job: str
@@ -74,6 +84,21 @@ class Gap:
     created: tuple[str, ...] = ()
     listed: tuple[tuple[int, int], ...] = ()
     rivals: tuple[str, ...] = ()
+    upstream: str = ""
+
+    def has(self, upstream_run: Run) -> bool:
+        """Whether all the times of a run are among these."""
+        period = upstream_run.origin.period
+        if period is None or upstream_run.job != self.upstream:
+            return False
+        if period.from_ms <= self.after_ms or period.to_ms > self.until_ms:
+            return False
+        return not any(a <= period.to_ms and period.from_ms <= b for a, b in self.filled)
+
+    def without(self, entries: Iterable[Entry]) -> Gap:
+        """Leaves out the times that have the row of an upstream run."""
+        own = [entry for entry in entries if entry.run and entry.upstream_job == self.upstream]
+        return dataclasses.replace(self, filled=sorted([*self.filled, *_intervals(own)]))
 
     def stretches(self, first_ms: int = 0, last_ms: int = _END_MS) -> Iterator[Stretch]:
         after_ms, until_ms = max(self.after_ms, first_ms - 1), min(self.until_ms, last_ms)
@@ -160,6 +185,13 @@ def of_returning_job(
     return _gap(state, deletion, spec, anchor_ms=anchor_ms, until_ms=now_ms)
 
 
+def in_ledger(decisions: Iterable[Decision]) -> tuple[Decision, ...]:
+    """Marks the times that a retired job skips, so that no repair takes them for a pause's."""
+    return tuple(
+        replace(each, behind_reason=each.behind_reason or deletions.DELETED) for each in decisions
+    )
+
+
 def return_warnings(
     state: State,
     name: str,
@@ -182,9 +214,9 @@ def return_warnings(
     rivals, notes = advice.rivals(state, name), list[str]()
     if gap is not None:
         gap = dataclasses.replace(gap, created=created, listed=_intervals(entries), rivals=rivals)
-        notes += gap.report().notes
+        notes += gap.without(entries).report().notes
     if count := sum(entry.is_missed_follower for entry in entries):
-        runs = "1 triggered run" if count == 1 else f"{count} triggered runs"
+        runs = "1 run" if count == 1 else f"{count:,} runs"
         fact = f"it was deleted, so it did not follow {runs}"
         notes.append(f"{fact}; {advice.for_gap(name, created, rivals)}")
     return tuple(notes)
@@ -253,7 +285,12 @@ def _of_follower(state: State, deletion: Removed, spec: JobSpec, until_ms: int) 
         filled += _intervals(undone.entries(state, job))
     table, exclusion = windows.timetable(source), skipping_calendars(state, source.template)
     until_ms = min(until_ms, source.mark_time_ms)
-    return Gap(name, source.name, after_ms, until_ms, table, exclusion, sorted(filled))
+    # A retired job above it has not had its later times. Its own gap gets them when it returns.
+    for job in upstream.name, source.name:
+        if holds.is_retired(state, job):
+            until_ms = min(until_ms, state.pauses[job].retired_ms)
+    gap = Gap(name, source.name, after_ms, until_ms, table, exclusion, sorted(filled))
+    return dataclasses.replace(gap, upstream=upstream.name)
 
 
 def _absence(state: State, upstream: Job, until_ms: int) -> tuple[int, int]:

@@ -4,16 +4,17 @@ Cancelling that work leaves no row, so the search is narrow. A definition counts
 was replaced during the pause that is still in force, and only the times that it decided count.
 
 It also finds the "displaced" times: those that the current schedule has, and a bad one lacked or
-bad calendars excluded.
+bad calendars excluded. displaced.py makes rows of them.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import date
 from functools import cached_property
-from itertools import chain, dropwhile, islice, repeat, takewhile
+from itertools import chain, dropwhile, islice, repeat, starmap, takewhile
 from math import inf
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -42,8 +43,8 @@ from tocsin_node.core.rules.pipelines import backfill, unrepaired
 from tocsin_node.core.rules.undone_work import folding, undone
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, Remainder
-from tocsin_node.planning import days, windows
+from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, Remainder, unfolded
+from tocsin_node.planning import days, displaced, windows
 from tocsin_node.planning.exclusions import is_excluded
 from tocsin_node.planning.outdated import EXCLUDED, OFF_SCHEDULE, unfinished
 from tocsin_node.schedule import BadSchedule
@@ -57,6 +58,7 @@ _ON_SCHEDULE = Cause.SCHEDULE, Cause.MISFIRE
 _SCHEDULES = attrgetter("written_schedules")
 
 type Setting = Callable[[JobSpec], object]
+type Interval = tuple[int, int]  # both ends are inclusive
 
 
 class Version(NamedTuple):
@@ -92,7 +94,7 @@ class Surplus:
             return
         if spec is not job.template or job.version > since_index:
             self._lacks_delay = not spec.fixed_delay_ms
-            self._versions = list(_versions(state, job, now_ms))
+            self._versions = list(versions(state, job, now_ms))
             self._since_index = since_index
             self._bad = _bad_versions(self._versions, spec, since_index, _SCHEDULES)
             self.is_return = bool(self.rolled_back(_SCHEDULES))
@@ -168,7 +170,7 @@ class Surplus:
             period = entry.period
             if period is None or entry.latest_only or not undone.is_of_series(entry, ""):
                 continue
-            if entry.kind is Kind.GAP or self._version_of(period) is None:
+            if entry.kind is Kind.GAP or entry.is_displaced or self._version_of(period) is None:
                 continue
             if self._is_surplus(period):
                 yield Remainder(period, ())
@@ -178,64 +180,107 @@ class Surplus:
             elif entry.lacks_run and self._is_replaced(period):
                 yield Remainder(period, ())
 
-    def displaced_times(self) -> list[int]:
-        """The displaced times that have no run, row or dismissal yet, if the list has room."""
-        return self._unlisted[: self._room()]
-
-    def unlisted_after_ms(self) -> int | None:
-        """The time after which displaced times may get no row, because of a bound."""
-        room = self._room()
-        if len(self._unlisted) > room:
-            return self._unlisted[room] - SECOND_MS
-        versions = max(self.rolled_back(_SCHEDULES), self._bad_calendars, key=len)
-        if not self._spec.needs_every_time:
-            return None
+    def displaced_times(self) -> Iterator[displaced.Time]:
+        """Yields each needed time while bad definitions lasted. There is no bound on them."""
+        is_whole = self._owed is self._spec  # A range stands for every time of the schedule.
         with suppress(BadSchedule):
-            times = chain.from_iterable(
-                self._times(self._spec, bad.after_ms + 1, bad.until_ms) for bad in versions[::-1]
-            )
-            beyond_ms = next(islice(times, COMPARED_MAX, None), None)
-            return None if beyond_ms is None else beyond_ms - SECOND_MS
-        return None
+            for from_ms, to_ms in self._windows:
+                previous_ms = None
+                for time_ms in self._needed_times(from_ms, to_ms):
+                    continues = is_whole and previous_ms and self._may_span(previous_ms, time_ms)
+                    yield displaced.Time(time_ms, self._is_unlisted(time_ms), not continues)
+                    previous_ms = time_ms
 
     def unlisted_backfill_times(self) -> list[int]:
         """The times that bad calendars kept out of a backfill, and that get no row."""
-        if not self._left_out:
-            return []
-        busy, listed = Busy(self._state, self._job), self._own_rows
-        return [each for each in self._left_out if not (each in listed or busy.has(each))]
-
-    def _room(self) -> int:
-        return max(0, undone.ENTRIES_MAX - len(undone.entries(self._state, self._job.name)))
+        lacking = (each for each in self._left_out if not self._has_own_row(each))
+        return [each for each in lacking if not self._busy.has(each)]
 
     @cached_property
-    def _unlisted(self) -> list[int]:
+    def _windows(self) -> list[Interval]:
+        """The intervals that can have displaced times."""
+        bad = (*self._bad, *self._bad_calendars)
+        decided = [(each.after_ms + 1, each.until_ms) for each in bad]
+        return _joined([*decided, *((each, each) for each in self._withdrawn)])
+
+    def _needed_times(self, from_ms: int, to_ms: int) -> Iterator[int]:
+        times = self._times(self._owed, from_ms, to_ms)
+        return (each for each in times if not is_excluded(self._state, self._spec, each))
+
+    def _may_span(self, after_ms: int, before_ms: int) -> bool:
+        """Whether no bad time between two others can still get a result; see displaced.py."""
+        first_ms, last_ms = after_ms + 1, before_ms - 1
+        at = bisect_left(self._open, first_ms, key=itemgetter(1))
+        if at == len(self._open) or self._open[at][0] > last_ms:
+            return True
+        return not any(any(self._times(bad.spec, first_ms, last_ms)) for bad in self._bad)
+
+    @cached_property
+    def _open(self) -> list[Interval]:
+        """The intervals that have unfinished runs or undone work."""
         state, name = self._state, self._job.name
-        if not self._displaced:
-            return []
-        busy, results = Busy(state, self._job), state.retention.of(name)
-        entries = folding.opened(undone.entries(state, name), span(0, self._displaced[-1], 1))
-        periods = (entry.period for entry in entries if entry.period and not entry.is_count)
-        listed = {period.from_ms for period in periods if period.from_ms == period.to_ms}
-        return [
-            each
-            for each in self._displaced
-            if not (each in listed or busy.has(each) or unrepaired.is_dismissed(state, name, each))
-            and results.get(each) is not RunState.SUCCEEDED
-        ]
+        names = (*state.untriggered.get(name, ()), *state.active.get(name, ()))
+        periods = filter(None, (state.runs[each].origin.period for each in names))
+        listed = (entry for entry in undone.entries(state, name) if not entry.is_displaced)
+        running = ((each.from_ms, each.to_ms) for each in periods)
+        return _joined([*running, *(entry.bounds_ms for entry in listed)])
+
+    def _is_unlisted(self, time_ms: int) -> bool:
+        """Whether a needed time is displaced, and has no run, row or dismissal yet."""
+        state, name = self._state, self._job.name
+        if time_ms > self._last_allowed_ms or not self._is_displaced(time_ms):
+            return False
+        if self._busy.has(time_ms) or unrepaired.is_dismissed(state, name, time_ms):
+            return False
+        has_succeeded = state.retention.of(name).get(time_ms) is RunState.SUCCEEDED
+        is_listed = time_ms in self._single_rows or self._is_in_displaced_row(time_ms)
+        return not (has_succeeded or is_listed)
 
     @cached_property
-    def _displaced(self) -> list[int]:
-        """The first times that the bad schedules lacked, unless one of theirs stands in."""
-        state, spec = self._state, self._spec
-        if not (self._lacked or self._bad_calendars):
-            return []
-        after_ms = self._needed_after_ms()
-        lacked = (each for each in self._lacked if each > after_ms and not self._has_stand_in(each))
-        found = {*lacked, *self._excluded(), *self._cancelled_as_excluded()}
-        found.update(each for each in self._left_out if any(self._times(self._owed, each, each)))
-        times = sorted(each for each in found if not is_excluded(state, spec, each))
-        return times[: max(0, spec.max_runs - self._job.run_count)] if spec.max_runs else times
+    def _busy(self) -> Busy:
+        return Busy(self._state, self._job)
+
+    @cached_property
+    def _single_rows(self) -> set[int]:
+        entries = unfolded(undone.entries(self._state, self._job.name))
+        periods = (entry.period for entry in entries if entry.period and not entry.is_count)
+        return {period.from_ms for period in periods if period.from_ms == period.to_ms}
+
+    def _is_in_displaced_row(self, time_ms: int) -> bool:
+        at = bisect_left(self._displaced_rows, time_ms, key=itemgetter(1))
+        return at < len(self._displaced_rows) and self._displaced_rows[at][0] <= time_ms
+
+    @cached_property
+    def _displaced_rows(self) -> list[Interval]:
+        entries = undone.entries(self._state, self._job.name)
+        return _joined([entry.bounds_ms for entry in entries if entry.is_displaced])
+
+    def _is_displaced(self, time_ms: int) -> bool:
+        """Whether bad definitions lacked a needed time, and none of theirs stands in for it."""
+        if time_ms in self._withdrawn:
+            return True
+        for bad in _deciding(self._bad_calendars, time_ms):
+            if is_excluded(self._state, bad.spec, time_ms) and self._has_time(bad.spec, time_ms):
+                return True
+        lacks = any(not self._has_time(bad.spec, time_ms) for bad in _deciding(self._bad, time_ms))
+        return lacks and time_ms > self._needed_after_ms and not self._has_stand_in(time_ms)
+
+    @cached_property
+    def _last_allowed_ms(self) -> float:
+        """The last displaced time for which `max_runs` leaves a run."""
+        if not self._spec.max_runs:
+            return inf
+        needed = chain.from_iterable(starmap(self._needed_times, self._windows))
+        left_count = max(0, self._spec.max_runs - self._job.run_count)
+        return max(islice(filter(self._is_displaced, needed), left_count), default=0)
+
+    @cached_property
+    def _withdrawn(self) -> set[int]:
+        """The needed times that had a run or a backfill, until bad calendars excluded them."""
+        if not self._bad_calendars:
+            return set()
+        left_out = (each for each in self._left_out if self._has_time(self._owed, each))
+        return {*self._cancelled_as_excluded(), *left_out}
 
     @cached_property
     def _rolled_back_calendars(self) -> list[Version]:
@@ -247,20 +292,6 @@ class Surplus:
 
     def _skipping(self, spec: JobSpec) -> object:
         return self._state.calendars_of(spec) if spec.on_excluded is OnExcluded.SKIP else ()
-
-    def _excluded(self) -> list[int]:
-        """The first times of both schedules that bad calendars excluded."""
-        times = chain.from_iterable(
-            zip(self._times(self._owed, bad.after_ms + 1, bad.until_ms), repeat(bad.spec))
-            for bad in reversed(self._bad_calendars)
-        )
-        with suppress(BadSchedule):
-            return [
-                each
-                for each, bad in islice(times, COMPARED_MAX)
-                if is_excluded(self._state, bad, each) and any(self._times(bad, each, each))
-            ]
-        return []
 
     @cached_property
     def _left_out(self) -> list[int]:
@@ -312,6 +343,7 @@ class Surplus:
         one_off = (each for each in self._spec.schedules if each.kind is ScheduleKind.AT)
         return replace(self._spec, schedules=tuple(one_off))
 
+    @cached_property
     def _needed_after_ms(self) -> float:
         """A schedule that the job never had owes only the times since its work began to wait."""
         if self.is_return:
@@ -418,17 +450,25 @@ class Surplus:
     def _within_a_day(self, spec: JobSpec, time_ms: int) -> Iterator[int]:
         return self._times(spec, time_ms - _SAME_DAY_MS, time_ms + _SAME_DAY_MS)
 
+    def _has_own_row(self, time_ms: int) -> bool:
+        """Whether a time is on the list as a displaced one, or is about to be."""
+        if is_excluded(self._state, self._spec, time_ms) or not self._has_time(self._owed, time_ms):
+            return False
+        if self._is_in_displaced_row(time_ms):
+            return self._is_displaced(time_ms)
+        return self._has_room and self._is_unlisted(time_ms)
+
     @cached_property
-    def _own_rows(self) -> set[int]:
-        """The displaced times that have a row of their own, or are about to get one."""
-        entries = undone.entries(self._state, self._job.name)
-        return {*self.displaced_times(), *(each.place_ms for each in entries if each.is_displaced)}
+    def _has_room(self) -> bool:
+        return displaced.room(self._state, self._job) > 0
 
     def _is_replaced(self, period: Period) -> bool:
         """Whether all the current schedule's times in a longer period have rows of their own."""
         with suppress(BadSchedule):
-            wanted = self._times(self._spec, period.from_ms, period.to_ms)
-            return period.from_ms < period.to_ms and all(ms in self._own_rows for ms in wanted)
+            times = self._times(self._spec, period.from_ms, period.to_ms)
+            wanted = list(islice(times, COMPARED_MAX + 1))
+            is_known = period.from_ms < period.to_ms and len(wanted) <= COMPARED_MAX
+            return is_known and all(map(self._has_own_row, wanted))
         return False
 
     def _wanted_pieces(self, entry: Entry, period: Period, room: int) -> tuple[Period, ...]:
@@ -443,32 +483,51 @@ class Surplus:
             shared = [each for each in wanted if any(table.between(each - 1, each))]
         except BadSchedule:
             return ()
-        if len(wanted) > room or not self._own_rows.issuperset(set(wanted) - set(shared)):
+        if len(wanted) > room or not all(map(self._has_own_row, set(wanted) - set(shared))):
             return ()  # The list has no room for them, or its times stand in for others.
         if entry.is_exact and len(shared) == period.count:
             return ()
         return tuple(single(time_ms) for time_ms in shared if entry.has(time_ms))
+
+    def _has_time(self, spec: JobSpec, time_ms: int) -> bool:
+        return any(self._times(spec, time_ms, time_ms))
 
     def _times(self, spec: JobSpec, from_ms: int, to_ms: int) -> Iterator[int]:
         if spec.schedules:
             yield from windows.timetable(self._job, spec).between(from_ms - 1, to_ms)
 
 
+def _deciding(bad: list[Version], time_ms: int) -> Iterator[Version]:
+    return (each for each in bad if each.after_ms < time_ms <= each.until_ms)
+
+
+def _joined(intervals: list[Interval]) -> list[Interval]:
+    """Sorts intervals, and merges those that overlap or touch."""
+    joined: list[Interval] = []
+    for from_ms, to_ms in sorted(intervals):
+        if joined and from_ms <= joined[-1][1] + 1:
+            first_ms, last_ms = joined.pop()
+            joined.append((first_ms, max(last_ms, to_ms)))
+        else:
+            joined.append((from_ms, to_ms))
+    return joined
+
+
 def _bad_versions(
-    versions: list[Version], spec: JobSpec, since_index: int, setting: Setting
+    history: list[Version], spec: JobSpec, since_index: int, setting: Setting
 ) -> list[Version]:
     """The newest versions in which a setting differs from that of `spec`, newest first."""
-    versions = list(dropwhile(lambda each: setting(each.spec) == setting(spec), versions))
-    if not versions or versions[0].end_index <= since_index:
+    earlier = list(dropwhile(lambda each: setting(each.spec) == setting(spec), history))
+    if not earlier or earlier[0].end_index <= since_index:
         return []
-    others = list(takewhile(lambda each: setting(each.spec) != setting(spec), versions))
-    if len(others) < len(versions):
+    others = list(takewhile(lambda each: setting(each.spec) != setting(spec), earlier))
+    if len(others) < len(earlier):
         return others  # The job has gone back to the setting from before all of them.
     last = setting(others[0].spec)
     return list(takewhile(lambda each: setting(each.spec) == last, others))
 
 
-def _versions(state: State, job: Job, now_ms: int) -> Iterator[Version]:
+def versions(state: State, job: Job, now_ms: int) -> Iterator[Version]:
     """A job's versions, newest first. The current one is taken to end now."""
     until_ms = max(job.mark_time_ms, state.time_ms, now_ms)
     yield Version(job.template, job.version_mark_time_ms, until_ms, job.version, state.index + 1)

@@ -88,9 +88,10 @@ class UndoneTimes:
         job = self._state.job(self._job.name)
         if period is None or job is None:
             return Found()
-        if entry.is_displaced:  # The ledger would take it for a time of the bad schedule.
-            return Found([period.from_ms], [period.from_ms])
         source = source_of(self._state, job.name, entry) or current_source(self._state, job)
+        if entry.is_displaced:  # The ledger would take its times for those of the bad schedule.
+            times = yield from self._of_schedule(entry, period, source)
+            return Found(times, list(filter(entry.has, times)))
         if not source.schedules:
             return (yield from self._inherited(entry, period))
         found = Found()

@@ -26,7 +26,7 @@ from tocsin_node.core.rules.pipelines import repairs
 from tocsin_node.core.rules.undone_work import run_entries, undone
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Kind
-from tocsin_node.planning import advice, exclusions, gaps
+from tocsin_node.planning import advice, deletions, exclusions, gaps
 from tocsin_node.planning.downstream import TooLarge
 from tocsin_node.planning.graph import Span
 from tocsin_node.planning.states import END_MS, JobStates, is_dismissed, stale_times
@@ -43,6 +43,7 @@ class _Case(enum.Enum):
     """What a time without a stored run needs. Consecutive times of one case share a row."""
 
     SKIPPED = enum.auto()
+    GAP = enum.auto()  # the job was retired, so another one may have done its work
     QUEUED = enum.auto()  # a repair has yet to start it
     DISMISSED = enum.auto()
     EVICTED = enum.auto()
@@ -122,7 +123,7 @@ class Unlisted:
         if is_dismissed(state, job, each):
             return _Case.DISMISSED
         if each.state in ("skipped", "missed"):
-            return _Case.SKIPPED if repairs.is_skipped(state, job.name, each.time_ms) else None
+            return _of_skipped(state, job, each.time_ms)
         is_own_cancellation = each.state == "cancelled" and bool(spec.schedules)
         if is_own_cancellation and exclusions.is_excluded(state, spec, each.time_ms):
             return None  # It had a run only under earlier calendars.
@@ -136,9 +137,10 @@ class Unlisted:
 
     def _of_stretch(self, job: Job, stretch: _Stretch) -> Row:
         case, times, word = stretch.case, stretch.times, stretch.first.state
+        kind = Kind.FAILED if word == "failed" else Kind.SKIPPED
         return Row(
             job.name,
-            Kind.FAILED if word == "failed" else Kind.SKIPPED,
+            Kind.GAP if case is _Case.GAP else kind,
             times[0],
             word,
             span(times[0], times[-1], len(times)),
@@ -183,6 +185,13 @@ class Unlisted:
             Row(job.name, Kind.GAP, first_ms, quiet=True, fix=Advice(note), is_unlisted=True)
             for note in gaps.report(self._state, job, first_ms, last_ms).notes
         ]
+
+
+def _of_skipped(state: State, job: Job, time_ms: int) -> _Case | None:
+    kept = state.ledger[job.name].range_at(time_ms)
+    if kept is None or not repairs.is_skipped(state, job.name, time_ms):
+        return None
+    return _Case.GAP if kept.reason == deletions.DELETED else _Case.SKIPPED
 
 
 def _is_input(job: Job, each: TimeState) -> bool:

@@ -89,7 +89,11 @@ class Services:
         self.logs = LogService(replica, open_archive, dispatcher.is_crowded)
         self.workers = WorkerService(replica, dispatcher, group.leases, self.logs)
         self.queues = QueueService(
-            replica, slices, workers=lambda: list(dispatcher.sessions), job_names=self.jobs.names
+            replica,
+            slices,
+            workers=lambda: list(dispatcher.sessions),
+            job_names=self.jobs.names,
+            require_reconciled=self.jobs.require_reconciled,
         )
         self.usage = UsageService(replica, slices, dispatcher.sessions.awaits_slot)
         self.usage_metrics = UsageMetrics(self.usage, slices)

@@ -149,6 +149,7 @@ ANSWERS: Mapping[str, Answer] = {
     "REQUEST_EXPIRED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "SCHEMA_TOO_OLD": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "SCHEMA_UNCONFIRMED": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
+    "NOT_RECONCILED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "RUN_FINISHED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "JOB_HAS_UNDONE_TIMES": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "JOB_HAS_ACTIVE_RUNS": Answer(code_pb2.FAILED_PRECONDITION, _nothing),

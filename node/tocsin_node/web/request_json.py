@@ -18,7 +18,7 @@ from tocsin.errors import InvalidArgument, NotAllowed
 from tocsin.params import text_of
 from tocsin.schedule import duration
 from tocsin.types._event_groups import EVENT_GROUPS, event_kinds
-from tocsin.v1 import job_pb2, run_pb2
+from tocsin.v1 import job_pb2, queue_pb2, run_pb2
 from tocsin_node.admission.jobs import SCHEDULES_MAX
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.service.access.caller import Caller, Role
@@ -33,6 +33,7 @@ SCHEDULES_PARSED_MAX = 100
 # In gRPC, an absent flag is false, which is the harmful choice for these. JSON can tell the two
 # apart, so an absent one gets the value that the command line sends.
 _TRUE_IF_ABSENT = {
+    queue_pb2.ResumeQueueRequest.DESCRIPTOR: ("require_reconciled",),
     job_pb2.PauseJobRequest.DESCRIPTOR: ("hold", "hold_triggers"),
     job_pb2.DeleteJobRequest.DESCRIPTOR: ("keep_archived_runs",),
     job_pb2.CountLossesRequest.DESCRIPTOR: ("keep_archived_runs",),

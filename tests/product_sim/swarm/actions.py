@@ -52,7 +52,7 @@ async def pause_namespace(sim, job):
     else:
         await user.pause_queue(team, **scope)
         await asyncio.sleep(seconds)
-        await user.resume_queue(team, **scope)
+        await user.resume_queue(team, **scope, force=True)  # Other actions edit its jobs.
 
 
 async def _change_policy(sim, team, queues, **quotas):

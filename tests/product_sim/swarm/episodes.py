@@ -215,7 +215,7 @@ async def outage(episode, rng):
         episode.refused("UNKNOWN_TIMES")
     if rng.random() < 0.7:
         await episode.fire([job], rng.randint(1, 4))
-    await episode.call("resume_queue", episode.team, kind="NAMESPACE")
+    await episode.call("resume_queue", episode.team, kind="NAMESPACE", force=True)
 
 
 STORIES = (triggers, triggers, changed_timers, correction, outage, outage)

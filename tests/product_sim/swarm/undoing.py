@@ -47,7 +47,7 @@ async def undo_a_deploy(sim, job):
             await sim.users["admin"].apply_job(definitions.written(sim, good))
         found = await user.reconcile_runs(team)
     finally:
-        await user.resume_queue(team, kind="NAMESPACE")
+        await user.resume_queue(team, kind="NAMESPACE", force=True)
     await asyncio.sleep(rng.uniform(1, 4))
     for name in sorted({job, *(each.job for each in found.jobs if each.job_held)}):
         with contextlib.suppress(ApiError):
@@ -70,7 +70,7 @@ async def remove_a_task(sim, job):
         remaining = await user.remove_job(job, PauseCause.PRUNE, 0)
     finally:
         if is_rollback:
-            await user.resume_queue(team, kind="NAMESPACE")
+            await user.resume_queue(team, kind="NAMESPACE", force=True)
     await asyncio.sleep(rng.uniform(1, 4))
     if remaining is None:
         await sim.users["admin"].apply_job(definitions.written(sim, good))

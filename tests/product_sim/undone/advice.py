@@ -67,30 +67,19 @@ def finish_the_work(sim):
         _follow_all(sim, team)
         for work, why in _left(sim, team):
             sim.report("Advice", f"{work} is still undone ({why}) after all advice was followed")
-        for parent in _period_parents(sim, team):
-            _follow(sim, team, f"tocsin job repair {parent} --from 2020-01-01", "the manual")
-            if parent.endswith("/"):
-                break
+        _follow(sim, team, f"tocsin job repair {team}/ --from 2020-01-01", "the manual")
     sim.run_for(0)
 
 
 def _repair_some_period(sim, team, rng):
     """That also runs the times that are not listed, of which none may get a second key."""
-    if not (parents := _period_parents(sim, team)):
-        return
+    names = (job.spec.name for job in sim.model.present(team) if job.spec.cron)
+    parents = [f"{team}/", *names]
     period = timedelta(milliseconds=sim.schedule.period_ms)
     first = sim.now() - rng.randint(1, 2 * sim.schedule.steps) * period
     last = first + rng.randint(0, sim.schedule.steps) * period
     command = f"tocsin job repair {rng.choice(parents)} --from {first:%FT%TZ} --to {last:%FT%TZ}"
     _follow(sim, team, command, "the manual")
-
-
-def _period_parents(sim, team):
-    """repair.md: only a person can know whether a job's replacement has done its skipped times."""
-    names = [job.spec.name for job in sim.model.present(team) if job.spec.cron]
-    renamed = {name.removesuffix(RENAMED) for name in sim.model.jobs if name.endswith(RENAMED)}
-    others = [name for name in names if name.removesuffix(RENAMED) not in renamed]
-    return [f"{team}/", *others] if others == names else others
 
 
 def _follow_all(sim, team):

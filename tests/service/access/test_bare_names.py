@@ -263,6 +263,8 @@ async def test_an_application_syncs_triggers_and_prunes_in_its_namespace(site):
     for name in "blue/old", "red/old":
         await site.admin.apply_job(name, handler="h", queue=name[:-4], labels=labels)
     worker, bill = await application(site)
+    assert [job.name async for job in site.admin.list_jobs() if job.retired] == ["red/old"]
+    await site.admin.delete_job("red/old")
     assert await site.names() == ["blue/old", "red/bill", "red/remind", "red/report"]
     again = await worker.sync_async()
     assert (len(again.unchanged), again.deleted) == (3, ())

@@ -28,5 +28,6 @@ async def test_a_team_syncs_its_own_jobs_and_hears_every_refusal(teams, tmp_path
         await app("red/b", queue="blue").sync_async()
     with pytest.raises(SyncError, match=r"work: .*blue"):
         await app("blue/b").sync_async()
-    assert (await app("red/b").sync_async()).deleted == ("red/a",)
-    assert [job.name async for job in teams.admin.list_jobs()] == ["blue/x", "red/b"]
+    assert (await app("red/b").sync_async()).paused == {"red/a": 0}
+    jobs = [(job.name, job.retired) async for job in teams.admin.list_jobs()]
+    assert jobs == [("blue/x", False), ("red/a", True), ("red/b", False)]

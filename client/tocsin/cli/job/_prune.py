@@ -10,7 +10,7 @@ from tocsin._deploy.outcome import Outcome
 from tocsin._deploy.plan import Plan
 from tocsin._deploy.team import is_bare
 from tocsin._input.files import require_target
-from tocsin._losses import Losses, kept_suffix, suffix, total
+from tocsin._losses import Losses, retired_suffix, suffix, total
 from tocsin._owner_labels import APP_LABEL, owner_label
 from tocsin._scripts import CRONTAB_LABEL
 from tocsin._specs.job_documents import Document
@@ -174,4 +174,4 @@ def caveat(verb: str, lost: Losses) -> str:
     """What deleting a job takes with it, or retiring it keeps."""
     if verb == "delete":
         return suffix(lost)
-    return f" until its work is done{kept_suffix(lost)}"
+    return retired_suffix(lost)

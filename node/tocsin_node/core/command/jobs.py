@@ -11,7 +11,7 @@ from tocsin_node.core.model import (
     Range,
     Record,
 )
-from tocsin_node.core.undone import Entry
+from tocsin_node.core.undone import Entry, LateSuccess
 
 
 class RestoredJob(Record, frozen=True):
@@ -55,6 +55,10 @@ class UpdateJob(Command, frozen=True, tag=3):
     spec: JobSpec
     decisions: tuple[Decision, ...]
     plan: Plan
+    # The rows that a change of `after` adds, and the runs whose rows it drops; see
+    # planning/missed_followers.py.
+    gap: Annotated[tuple[Entry, ...], Since(14)] = ()
+    reattached: Annotated[tuple[str, ...], Since(14)] = ()
 
 
 class DeleteJob(Command, frozen=True, tag=4):
@@ -64,6 +68,7 @@ class DeleteJob(Command, frozen=True, tag=4):
     cancel_active: bool
     keep_archived_runs: Annotated[bool, Since(9)] = False
     is_removal: Annotated[bool, Since(13)] = False  # by a deploy; the job must owe no work
+    late_successes: Annotated[tuple[LateSuccess, ...], Since(14)] = ()  # as in `Removed`
 
 
 class EraseHistory(Command, frozen=True, tag=177):

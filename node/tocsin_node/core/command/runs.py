@@ -198,7 +198,7 @@ class ReconcileRuns(Command, frozen=True, tag=248):
     rows: Annotated[tuple[Remainder, ...], Since(13)] = ()
     # The times to list as undone, which the job at `version` has and a bad schedule lacked.
     displaced: Annotated[tuple[int, ...], Since(13)] = ()
-    # Likewise, the runs that its `after` would have started.
+    # Likewise, as finished rows: ranges of such times, and the runs that `after` did not start.
     followers: Annotated[tuple[Entry, ...], Since(13)] = ()
 
 

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.compat import Since
 from tocsin_node.core.model import JobSpec, Record, namespace_of
+from tocsin_node.core.undone import LateSuccess
 
 REMOVED_MAX = 100_000
 
@@ -37,6 +38,8 @@ class Removed(Record, frozen=True):
     run_count: Annotated[int, Since(13)] = 0
     mark_time_ms: Annotated[int, Since(13)] = 0
     anchor_time_ms: Annotated[int, Since(13)] = 0
+    # Its runs are gone, so a follower that returns reads these; see planning/missed_followers.py.
+    late_successes: Annotated[tuple[LateSuccess, ...], Since(14)] = ()
     # For a dated job, the settings that gave its times their days; see service/jobs/moved_days.py.
     dated: Annotated[JobSpec | None, Since(14)] = None
     # Its days are decided from here on. That precedes its creation if it had been deleted before.

@@ -3,8 +3,10 @@
 from tocsin.v1 import job_pb2
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import Job, PauseCause
+from tocsin_node.core.rules.definitions import retiring
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.retirements import is_task
 from tocsin_node.planning import pause_causes
 from tocsin_node.service import _convert
 from tocsin_node.service.jobs._pauses import DEPLOYS
@@ -26,6 +28,13 @@ def requested_cause(request: job_pb2.DeleteJobRequest, faults: Violations) -> Pa
             return cause
     faults.expected("removed_by", request.removed_by, "SYNC or PRUNE")
     return None
+
+
+def must_stay(state: State, job: Job, now_ms: int) -> bool:
+    """Whether a deploy may not delete a job yet; see leader/retirements.py."""
+    if retiring.owed_count(state, job, now_ms):
+        return True
+    return is_task(job) and (holds.is_retired(state, job.name) or can_retire(state, job))
 
 
 def can_retire(state: State, job: Job) -> bool:

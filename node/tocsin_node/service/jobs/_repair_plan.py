@@ -323,6 +323,8 @@ class JobPlanner:
         if advice.is_withdrawn(self._state, self._job.name):
             action = Action.LEAVE if row.is_unlisted else Action.REFUSE
             return Step(row, action, str(advice.for_removed_run(row.job, self._within(row))))
+        if row.times and row.kind is Kind.GAP and not self._gap:
+            return Step(row, Action.REFUSE, str(advice.for_gap(row.job, (), (), self._within(row))))
         if row.times:
             return self._of_unlisted_times(row)
         if row.entry is not None and not row.run:

@@ -3,14 +3,15 @@
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from functools import cache, partial
-from itertools import chain
+from itertools import batched, chain
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from tocsin._advice import counted
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
-from tocsin_node.admission import Violations
+from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine
 from tocsin_node.core.model import Cause, Job, Misfit, Overlap, Run, namespace_of
@@ -22,7 +23,7 @@ from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.store.lines import rank_of
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Remainder
-from tocsin_node.planning import missed_followers, outdated, returning, surplus
+from tocsin_node.planning import displaced, missed_followers, outdated, returning, surplus
 from tocsin_node.planning.outdated import Verdict
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -38,6 +39,7 @@ from tocsin_node.service.job_scope import batches
 # One log entry takes a few milliseconds for this many runs, or bytes of their input.
 BATCH_RUNS = 50
 BATCH_BYTES = 256 * 1024
+BATCH_ROWS = 20  # each can have hundreds of settled times
 JOBS_NAMED = 200
 RUNS_NAMED = 20  # of each job, in each list
 LISTS_NAMED = 1_000
@@ -83,6 +85,23 @@ class Reconciling(ServiceBase):
         if not dry_run and (refused := machine.refusal(self._replica.state, probe)) is not None:
             raise status.of_rejected(refused)
         return response
+
+    async def require_reconciled(self, namespace: str, caller: Caller) -> None:
+        """Refuses to resume a namespace that still has the work of a replaced definition.
+
+        The resume would start that work. It also ends the pause by which `job reconcile` recognizes
+        a bad definition, so the times that this one lacked could never be listed.
+        """
+        state, pace = self._replica.state, self._slices.begin()
+        stand_ins = cache(partial(returning.stand_ins, state))
+        unnamed = commands.RequestKey("", b"")
+        for name in chain.from_iterable(batches(self._names(), f"{namespace}/")):
+            await pace.pause_if_expired()
+            if not _was_edited_in_pause(state, name):
+                continue
+            found = await _JobPass(self._replica, unnamed, name, caller, pace, stand_ins).plan()
+            if found.unwanted_count or found.row_count or found.displaced_count:
+                raise _not_reconciled(namespace, found)
 
     async def _each(
         self, jobs: Iterable[str], key: commands.RequestKey, caller: Caller, *, dry_run: bool
@@ -144,7 +163,7 @@ class _JobPass:
             if run.is_parent:
                 (cancelled_parents if unwanted else updated_parents).add(run.name)
         found.row_count = len(await self._surplus_rows())
-        found.displaced_count = len(self._displaced_times()) + len(self._missed_followers())
+        found.displaced_count = sum(row.open_count for row in await self._lacking_rows())
         return found
 
     async def apply(self) -> job_pb2.ReconciledJob:
@@ -208,30 +227,30 @@ class _JobPass:
             return False
         return self.job in self.stand_ins(namespace_of(self.job))
 
-    def _displaced_times(self) -> list[int]:
+    async def _lacking_rows(self) -> list[Entry]:
+        """The rows for the work that the job's definition has, and that bad ones lacked."""
         state = self.replica.state
         job = state.job(self.job)
         if job is None or holds.is_removed(state, self.job):
             return []
-        return surplus.Surplus(state, job, job.template).displaced_times()
-
-    def _missed_followers(self) -> list[Entry]:
-        state = self.replica.state
-        job = state.job(self.job)
-        if job is None or not job.template.after or holds.is_removed(state, self.job):
-            return []
         judge = surplus.Surplus(state, job, job.template)
-        return missed_followers.of_rollback(state, job, job.template, judge)
+        rows = list(missed_followers.of_rollback(state, job, job.template, judge))
+        for row in displaced.rows(state, job, judge.displaced_times()):
+            if row is not None:
+                rows.append(row)
+            await self.pace.pause_if_expired()
+            if (current := state.job(self.job)) is None or current.version != job.version:
+                return []
+        return rows
 
     async def _list_displaced(self, found: job_pb2.ReconciledJob) -> None:
-        times, followers = tuple(self._displaced_times()), tuple(self._missed_followers())
-        if times or followers:
-            found.displaced_count = len(times) + len(followers)
-            command = commands.ReconcileRuns(self.key, self.job, (), last=False, hold=False)
-            version = self.replica.state.jobs[self.job].version
-            await self._execute(
-                replace(command, version=version, displaced=times, followers=followers)
-            )
+        if not (rows := await self._lacking_rows()):
+            return
+        found.displaced_count = sum(row.open_count for row in rows)
+        command = commands.ReconcileRuns(self.key, self.job, (), last=False, hold=False)
+        version = self.replica.state.jobs[self.job].version
+        for batch in batched(rows, BATCH_ROWS, strict=False):
+            await self._execute(replace(command, version=version, followers=batch))
 
     async def _surplus_rows(self) -> list[Remainder]:
         state = self.replica.state
@@ -367,6 +386,30 @@ class _JobPass:
         state = self.replica.state
         if relisting.has_list(state.jobs[run.job], run, None) and not found.removed:
             found.listed.append(run.name)
+
+
+def _was_edited_in_pause(state: State, name: str) -> bool:
+    job = state.job(name)
+    if job is None or holds.is_removed(state, name):
+        return False
+    since_index = surplus.pause_index(state, job)
+    return since_index is not None and job.version > since_index
+
+
+def _not_reconciled(namespace: str, found: job_pb2.ReconciledJob) -> RequestError:
+    if found.unwanted_count:
+        runs = counted(found.unwanted_count, "run")
+        problem = f"would start {runs} that only its earlier definition had"
+    elif found.row_count:
+        problem = "lists times as undone that only its earlier definition had"
+    else:
+        problem = f"would lose {counted(found.displaced_count, 'time')} that its earlier one lacked"
+    message = (
+        f"{found.job} was changed during this pause, and {problem}. If the earlier definition was "
+        f"wrong, first run: tocsin job reconcile {namespace}/. To keep its runs and times as they "
+        f"are, run: tocsin namespace resume {namespace} --force"
+    )
+    return RequestError("NOT_RECONCILED", message, detail={"job": found.job})
 
 
 def _has_findings(found: job_pb2.ReconciledJob) -> bool:

@@ -110,6 +110,7 @@ class Review:
             )
         if stored is not None:
             found += rollback_review.of_waiting_runs(self.state, stored, spec, self.now_ms)
+            found += rollback_review.of_followers(self.state, stored, self._with_links(name, spec))
         found += _past_times.warnings(self.state, name, spec, self.now_ms)
         found += rollback_review.of_contradiction(self.state, name, spec, before)
         found += key_review.warnings(spec)

@@ -76,6 +76,7 @@ class JobService:
         self.ListUndone = problems.undone.ListUndone
         reconciling = Reconciling(replica, slices, sweeps, reads.names)
         self.ReconcileRuns = self._copied(reconciling.ReconcileRuns)
+        self.require_reconciled = reconciling.require_reconciled
         self.DismissFailures = Dismissals(replica, slices, problems.serving).DismissFailures
         self.RepairUndone = UndoneRepairs(
             replica, slices, problems.serving, reads.names

@@ -89,6 +89,8 @@ class Undoing:
         if self._plan.removes:
             self._run(f"job repair {TEAM}/ --gap {UNATTENDED}", INCOMPLETE)
             sim.rest()
+        if self._plan.edit.field == "after":
+            self._decide_unfollowed()
         self._repair()
         self._follow_last_table()
         for hour in LAST_HOUR + 2.5, LAST_HOUR + 5.5:  # Later times can depend on repaired ones.
@@ -103,6 +105,18 @@ class Undoing:
             if row.kind == "older" and self._plan.edit.field == "after":
                 self.left.update((row.job, label) for label in self._unfollowed())
         self.left.update(self.evicted)
+
+    def _decide_unfollowed(self):
+        """Each row of the gap names its upstream run, so the team knows which it needs."""
+        upstream = self._plan.good.get("after", "").partition(":")[0]
+        for row in self._rows(JOB):
+            if row.kind != "gap":
+                continue
+            if f" {TEAM}/{upstream}/" in row.reason:
+                self._run(f"job repair {JOB} --run {row.run} --gap {UNATTENDED}", INCOMPLETE)
+            else:
+                self._run(f"job dismiss {JOB} --run {row.run}")
+        self._sim.rest()
 
     def _unfollowed(self):
         """The row says that upstream runs were evicted. The team finds them in the logs."""
@@ -159,7 +173,7 @@ class Undoing:
         self._run(f"run cancel {' '.join(reasons)}", codes=(0, 4))
 
     def _finish_renamed_work(self):
-        """Leaves the other name's work to it. The guide says that no follower starts after it."""
+        """Leaves the other name's work to it. Its followers are in their job's gap."""
         rows = [row for row in self._rows(f"{TEAM}/") if row.job == RENAMED]
         listed = {label for row in rows if row.kind != "dropped" for label in _row_labels(row)}
         self._dismiss_renamed_times(listed)
@@ -167,8 +181,6 @@ class Undoing:
             return
         if any(row.kind == "dropped" for row in rows):
             self.left.update(self._dropped(JOB))
-        if "after" in (self._plan.follower or {}):
-            self.left.update((FOLLOWER, label) for label in listed)
         self._sim.define_renamed_again()
         self._sim.rest()
         self._run(f"job repair {RENAMED} {UNATTENDED}", INCOMPLETE)

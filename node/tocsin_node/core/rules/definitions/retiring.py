@@ -9,7 +9,7 @@ import hashlib
 import msgspec
 from msgspec.structs import replace
 
-from tocsin_node.core.command import Decision
+from tocsin_node.core.command import Decision, UpdateJob
 from tocsin_node.core.model import Cause, Job, JobSpec, Run, ScheduleKind
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.events import failed_runs
@@ -98,6 +98,15 @@ def list_gap(state: State, job: Job, gap: tuple[Entry, ...]) -> None:
     """Lists the times of a retirement that a resume has just ended."""
     if gap:
         undone_jobs.returned(state, job, gap)
+
+
+def list_detached(state: State, job: Job, command: UpdateJob) -> None:
+    """Lists the upstream runs that an edit keeps a job from following, as a removal would."""
+    if command.reattached:
+        dropped = set(command.reattached)
+        kept = (entry for entry in undone.all_entries(state, job.name) if entry.run not in dropped)
+        undone.put(state, job.name, kept)
+    list_gap(state, job, command.gap)
 
 
 def schedule_digest(spec: JobSpec) -> bytes:

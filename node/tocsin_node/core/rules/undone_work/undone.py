@@ -133,7 +133,8 @@ def is_of_series(entry: Entry, upstream_job: str) -> bool:
     """Whether an entry's times are the job's own, or those inherited from `upstream_job`."""
     if entry.period is None or entry.is_count:
         return False
-    return entry.kind is Kind.GAP or entry.upstream_job == upstream_job
+    is_of_any = entry.kind is Kind.GAP and not entry.has_own_series
+    return is_of_any or entry.upstream_job == upstream_job
 
 
 # -- writing
