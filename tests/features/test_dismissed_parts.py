@@ -6,6 +6,7 @@ from tests.support.bounds import lowered
 from tests.support.nights import CUSTOMERS, Nights
 from tocsin import Context, Trigger
 from tocsin.testing import Cluster
+from tocsin_node.core.rules.undone_work import written_off
 
 BILL = "pay/bill"
 DAY = {"day": {"type": "date", "default": "today"}}
@@ -130,3 +131,15 @@ async def test_a_run_whose_parts_were_all_dismissed_succeeds_without_a_call(nigh
     await nights.cluster.advance(60)
     assert nights.done == []
     assert (await nights.client.get_run(run.name)).state == "SUCCEEDED"
+
+
+async def test_beyond_the_bound_only_the_oldest_dismissal_is_forgotten(nights, monkeypatch):
+    monkeypatch.setattr(written_off, "RECORDS_MAX", 1)
+    monkeypatch.setattr(written_off, "OLDER_PARTS_MAX", 1)
+    await nights.job("bill", parts=CUSTOMERS, params=DAY)
+    nights.broken.update(f"bill 01T01 {name}" for name in CUSTOMERS)
+    await nights.to("01T03:00")
+    for name in CUSTOMERS:
+        nights.tocsin(f"job dismiss pay/bill --part {name} --yes")
+    nights.broken.clear()
+    assert (await parts_run_by(nights, "job trigger pay/bill"))[0] == CUSTOMERS[:1]

@@ -90,12 +90,12 @@ def record(
 def _of_parts(older: tuple[WriteOff, ...]) -> list[WriteOff]:
     """The newest records of parts. They stay longer, because new runs leave those parts out."""
     kept = []
-    room = OLDER_PARTS_MAX
+    count = 0
     for each in reversed(older):
         if not each.part:
             continue
-        room -= len(each.runs)
-        if room < 0:
+        count += len(each.runs)
+        if count > OLDER_PARTS_MAX:
             break
         kept.append(each)
     return kept[::-1]
