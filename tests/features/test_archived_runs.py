@@ -78,6 +78,7 @@ async def test_an_evicted_run_keeps_its_listing_and_its_listed_parts(cluster):
     await cluster.serve(worker)
     await cluster.client.create_job(Job(name="red/b", handler="bill", parts=["_list"], keep_runs=1))
     first = await ran(cluster, "red/b")
+    await cluster.client.dismiss("red/b")  # A listed run is not evicted.
     await ran(cluster, "red/b")
     run = await cluster.client.get_run(first, with_archived=True)
     assert run.archived
@@ -149,6 +150,7 @@ async def test_lists_and_exports_are_the_same_after_eviction(cluster, monkeypatc
     ends = [run.name async for page in client.export_runs("red") for run in page.runs]
     for name, shape in zip(names, shapes, strict=True):
         await client.apply_job(job(name, keep_runs=2, **shape))
+        await client.dismiss(name)
         await ran(cluster, name)
     assert len([run async for run in client.list_runs()]) <= 6
     monkeypatch.setattr(_runs, "PAGE_SIZE", 3 + seed)
@@ -171,7 +173,9 @@ async def test_an_export_resumes_and_reports_what_expired(cluster, monkeypatch):
 
 
 async def test_an_archived_run_is_not_retried(cluster):
-    old, _ = [await ran(cluster, fail=True) for _ in range(2)]
+    old = await ran(cluster, fail=True)
+    await cluster.client.dismiss("red/a")
+    await ran(cluster, fail=True)
     archived, unknown = await cluster.client.retry_runs([old, "red/a/manual-x"], check=False)
     assert archived.reason == unknown.reason == "RUN_NOT_FOUND"
     assert ("job repair" in archived.message, "job repair" in unknown.message) == (True, False)
