@@ -19,7 +19,7 @@ import grpc
 
 from bench import _cluster, _node
 from bench._cluster import Cluster
-from bench.largest import floods, frames, pages
+from bench.largest import floods, frames, lists, pages
 from bench.largest import team as data
 from bench.largest.calls import CALLS, Call
 from bench.largest.team import Team
@@ -51,6 +51,7 @@ def main() -> None:
     parser = _cluster.parser(__doc__, jobs=100_000)
     parser.add_argument("--only", default="", help="words, of which a row's name must have one")
     parser.add_argument("--floods", action="store_true", help="also overfill each list")
+    parser.add_argument("--listed", type=int, default=50_000, help="the length of one job's lists")
     options = parser.parse_args()
     found = _cluster.run("largest", options, measure, SETTINGS, probed=True, secured=True, web=True)
     sys.exit(bool(found["unexpected"]))
@@ -71,6 +72,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             await bench.call(call)
         for frame in frames.FRAMES:
             await bench.frame(frame)
+        for subject, scenario in lists.SCENARIOS.items():
+            await bench.long_list(f"list of {subject}", scenario, options.listed)
         if options.floods:
             await bench.floods()
         await team.find_leader()
@@ -114,6 +117,19 @@ class Bench:
                 self._measuring(row, len(message)),
             ):
                 await session.send(frame.kind, message)
+
+    async def long_list(self, name: str, scenario: lists.Scenario, count: int) -> None:
+        """Measures each step of a scenario. Its steps depend on each other, so it runs whole."""
+        if not any(word in name for word in self._words):
+            return
+        async with self._team.cluster.client(timeout=lists.WITHIN_S) as client:
+            steps = scenario(self._team, client, count)
+            step = await anext(steps)
+            while step and (row := await self._begin(f"{name}: {step}")):
+                step = ""
+                with _noting_problems(row):
+                    async with self._measuring(row, 0):
+                        step = await anext(steps, "")
 
     async def floods(self) -> None:
         """Overfills each list of each method's first request. Any answer is expected."""
