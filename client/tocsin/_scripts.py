@@ -140,6 +140,14 @@ def settled(payload: bytes, *, is_edit: bool) -> bytes:
         return payload  # The cluster warns of an invalid payload.
 
 
+def settled_override(job_payload: bytes, override: bytes) -> bytes:
+    """A trigger's command stops at a failed step, if the job's own command does by default."""
+    stored = read(job_payload)
+    if stored is None or stored.get("shell") != STRICT_SHELL:
+        return override
+    return settled(override, is_edit=False)
+
+
 def features(members: dict[str, Any]) -> tuple[str, ...]:
     """The worker features that a payload's `EXAMINED_KEYS` require."""
     shell = members.get("shell", "")

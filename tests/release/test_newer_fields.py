@@ -27,6 +27,10 @@ EXEMPT: dict[str, str] = {
         "Job.day_zone"
     ),
     "An older leader lists no merged times, as before": "Completions.Item.ignored_period",
+    "The command then runs as it did before the upgrade, which is better than a refusal": (
+        "TriggerJobRequest.default_shell TriggerJobLaterRequest.default_shell "
+        "TriggerJobsRequest.Trigger.default_shell"
+    ),
     "Output only": "Job.holds_triggers",
 }
 

@@ -1,11 +1,14 @@
 """A field that an HTTP request omits means what the command line would send."""
 
+import base64
 import json
 
 import pytest
 
 from tests.support.async_waiting import until
-from tests.support.web_cluster import web_cluster
+from tests.support.web_cluster import web_cluster, working
+from tocsin import Trigger
+from tocsin.workers.shell import create_shell_worker
 
 pytestmark = pytest.mark.slow
 
@@ -60,3 +63,26 @@ async def test_a_resume_starts_the_times_of_a_replaced_schedule_only_on_request(
     assert b"NOT_RECONCILED" in refused.content
     forced = await site.http("/v1/QueueService/ResumeQueue", body | {"requireReconciled": False})
     assert forced.status == 200, forced.content
+
+
+async def test_a_triggers_own_command_stops_at_a_failed_pipe(site):
+    client, payload = site.client, b'{"command": "false | cat"}'
+    await client.apply_job("strict", command="true", max_attempts=1)
+    await client.apply_job("plain", command="true", shell="/bin/sh", max_attempts=1)
+
+    async def over_http(job, **fields):
+        encoded = base64.b64encode(payload).decode()
+        answer = await post(site, "TriggerJob", name=job, payloadOverride=encoded, **fields)
+        return answer["run"]["name"]
+
+    (batched,) = await client.trigger_many([Trigger("strict", payload)])
+    expected = {
+        await over_http("strict"): "FAILED",
+        (await client.trigger("strict", payload=payload, request_id="one")).name: "FAILED",
+        batched.name: "FAILED",
+        await over_http("strict", defaultShell=False): "SUCCEEDED",
+        await over_http("plain"): "SUCCEEDED",
+    }
+    assert (await client.trigger("strict", payload=payload, request_id="one")).repeated
+    async with working(create_shell_worker(site.config.path)):
+        assert {name: (await client.wait_run(name, 60)).state for name in expected} == expected

@@ -24,7 +24,7 @@ from tocsin.client._job_keys import JobFields, JobKeys, UpdateKeys, to_edit
 from tocsin.client._later import later_request, pause_end
 from tocsin.client._names import to_name
 from tocsin.client._runs import RunCalls
-from tocsin.client._script_requests import settle
+from tocsin.client._script_requests import may_be_command, settle
 from tocsin.client._trigger_stream import Triggers
 from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, trigger_all
 from tocsin.errors import Conflict, NotFound
@@ -539,6 +539,8 @@ class JobCalls(RunCalls):
             payload_override=None if payload is None else _convert.to_payload(payload),
             request_id=request_id_or_new(request_id),
         )
+        if may_be_command(request.payload_override):
+            request.default_shell = True
         if names := default_args(payload):
             request.default_args.extend(names)
         if trace := propagation.current():

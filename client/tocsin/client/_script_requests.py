@@ -1,6 +1,7 @@
 """Decides, as a request is sent, which shell or interpreter runs each of its commands.
 
-The sender decides, not the cluster, which stores a payload exactly as it arrives.
+The sender decides, not the cluster, which stores a job's payload exactly as it arrives. A trigger's
+sender does not know the job, so it asks the leader to do this, with `default_shell`.
 """
 
 import contextlib
@@ -19,12 +20,16 @@ def settle(request: Message) -> None:
             _put(request, place, settled)
 
 
+def may_be_command(payload: bytes) -> bool:
+    return b'"command"' in payload
+
+
 def _candidates(request: Message) -> dict[int, tuple[bytes, int]]:
     """The payload and etag of each shell job, by its place."""
     if isinstance(request, job_pb2.ApplyJobsRequest) and request.columns.names:
         columns, found = request.columns, {}
         for place, payload in enumerate(columns.payloads):
-            if b'"command"' in payload:
+            if may_be_command(payload):
                 with contextlib.suppress(DecodeError, IndexError):  # The leader reports these.
                     job = job_pb2.Job.FromString(columns.definitions[columns.places[place]])
                     if job.handler == _scripts.HANDLER:

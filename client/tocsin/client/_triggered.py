@@ -18,6 +18,7 @@ from tocsin.client import _waiting
 from tocsin.client._batch_errors import refused_among
 from tocsin.client._calling_run import calling_run
 from tocsin.client._later import put_due
+from tocsin.client._script_requests import may_be_command
 from tocsin.errors import ApiError, BatchError
 from tocsin.types import ItemResult, Run, Trigger
 from tocsin.v1 import job_pb2, run_pb2
@@ -338,6 +339,8 @@ def batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.Tr
             payload_override=payload,
             request_id=each.request_id or f"{request_id}-{number}",
         )
+        if payload and may_be_command(payload):
+            added.default_shell = True
         if names := default_args(payload):
             added.default_args.extend(names)
         if given is not None:

@@ -3128,7 +3128,7 @@ class CountLossesRequest(_message.Message):
     parent: _builtins.str
     """Required. A namespace."""
     keep_archived_runs: _builtins.bool
-    """Count for a sync or a prune, which keeps archived runs. Default: false."""
+    """Count for a deletion that keeps archived runs. Default: true over HTTP, and false in gRPC."""
     @_builtins.property
     def relative_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 1,000 names within it: `{job}` for deleting a job, `{job}/{run}` for cancelling a run, or an
@@ -3452,6 +3452,7 @@ class TriggerJobRequest(_message.Message):
     AGAIN_FIELD_NUMBER: _builtins.int
     CALLING_RUN_FIELD_NUMBER: _builtins.int
     IGNORE_PAUSE_FIELD_NUMBER: _builtins.int
+    DEFAULT_SHELL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -3492,6 +3493,10 @@ class TriggerJobRequest(_message.Message):
     """Start this run although the job is paused. A pause of its queue or namespace still applies. Not
     with a time, `keep_existing` or `keep_unfinished`, nor with a worker's credential. Default: false.
     """
+    default_shell: _builtins.bool
+    """If the job has the default shell, which stops at a failed step, give it also to a
+    `payload_override` that names none. Default: true over HTTP, and false in gRPC.
+    """
     @_builtins.property
     def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Values for the job's parameters, as text. With the defaults, at most 16 KiB as JSON."""
@@ -3531,10 +3536,11 @@ class TriggerJobRequest(_message.Message):
         again: _builtins.bool = ...,
         calling_run: _builtins.str = ...,
         ignore_pause: _builtins.bool = ...,
+        default_shell: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "key", b"key", "payload_override", b"payload_override"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "env", b"env", "ignore_pause", b"ignore_pause", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "default_shell", b"default_shell", "env", b"env", "ignore_pause", b"ignore_pause", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -3631,6 +3637,7 @@ class TriggerJobLaterRequest(_message.Message):
     AGAIN_FIELD_NUMBER: _builtins.int
     CALLING_RUN_FIELD_NUMBER: _builtins.int
     IGNORE_PAUSE_FIELD_NUMBER: _builtins.int
+    DEFAULT_SHELL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -3655,6 +3662,8 @@ class TriggerJobLaterRequest(_message.Message):
     """The run that `keep_unfinished` must not keep, as in `TriggerJobRequest`."""
     ignore_pause: _builtins.bool
     """Always refused, because only a trigger for now can start during a pause."""
+    default_shell: _builtins.bool
+    """Give `payload_override` the job's default shell, as in `TriggerJobRequest`."""
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:
         """The run is due at this time, or at once if it has passed."""
@@ -3702,10 +3711,11 @@ class TriggerJobLaterRequest(_message.Message):
         again: _builtins.bool = ...,
         calling_run: _builtins.str = ...,
         ignore_pause: _builtins.bool = ...,
+        default_shell: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "ignore_pause", b"ignore_pause", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "default_shell", b"default_shell", "delay", b"delay", "due_time", b"due_time", "env", b"env", "ignore_pause", b"ignore_pause", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -4701,6 +4711,7 @@ class TriggerJobsRequest(_message.Message):
         AGAIN_FIELD_NUMBER: _builtins.int
         CALLING_RUN_FIELD_NUMBER: _builtins.int
         IGNORE_PAUSE_FIELD_NUMBER: _builtins.int
+        DEFAULT_SHELL_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
         payload_override: _builtins.bytes
@@ -4727,6 +4738,8 @@ class TriggerJobsRequest(_message.Message):
         """The run that `keep_unfinished` must not keep, as in `TriggerJobRequest`."""
         ignore_pause: _builtins.bool
         """Start this run although the job is paused, as in `TriggerJobRequest`."""
+        default_shell: _builtins.bool
+        """Give `payload_override` the job's default shell, as in `TriggerJobRequest`."""
         @_builtins.property
         def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
             """Values for the job's parameters, as in `TriggerJobRequest`."""
@@ -4777,10 +4790,11 @@ class TriggerJobsRequest(_message.Message):
             again: _builtins.bool = ...,
             calling_run: _builtins.str = ...,
             ignore_pause: _builtins.bool = ...,
+            default_shell: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "restored", b"restored", "when", b"when"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "ignore_pause", b"ignore_pause", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "restored", b"restored", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "default_shell", b"default_shell", "delay", b"delay", "due_time", b"due_time", "env", b"env", "ignore_pause", b"ignore_pause", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "restored", b"restored", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
         _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015

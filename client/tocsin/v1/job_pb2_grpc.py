@@ -274,8 +274,8 @@ class JobServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def PauseJob(self, request, context):
-        """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
-        `hold` is set.
+        """Stops scheduling a job until ResumeJob. With `hold` and `hold_triggers`, none of its runs starts.
+        Triggers are still accepted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -68,8 +68,8 @@ class JobServiceStub:
     were kept. Fails with JOB_EXISTS if the namespace has a job.
     """
     PauseJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]
-    """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
-    `hold` is set.
+    """Stops scheduling a job until ResumeJob. With `hold` and `hold_triggers`, none of its runs starts.
+    Triggers are still accepted.
     """
     ResumeJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.ResumeJobRequest, _job_pb2.ResumeJobResponse]
     """Resumes a job. Its misfire policy decides the occurrences that came due during the pause, in
@@ -184,8 +184,8 @@ class JobServiceAsyncStub(JobServiceStub):
     were kept. Fails with JOB_EXISTS if the namespace has a job.
     """
     PauseJob: _aio.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]  # type: ignore[assignment]
-    """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
-    `hold` is set.
+    """Stops scheduling a job until ResumeJob. With `hold` and `hold_triggers`, none of its runs starts.
+    Triggers are still accepted.
     """
     ResumeJob: _aio.UnaryUnaryMultiCallable[_job_pb2.ResumeJobRequest, _job_pb2.ResumeJobResponse]  # type: ignore[assignment]
     """Resumes a job. Its misfire policy decides the occurrences that came due during the pause, in
@@ -357,8 +357,8 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.PauseJobRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.PauseJobResponse, _abc.Awaitable[_job_pb2.PauseJobResponse]]:
-        """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
-        `hold` is set.
+        """Stops scheduling a job until ResumeJob. With `hold` and `hold_triggers`, none of its runs starts.
+        Triggers are still accepted.
         """
 
     @_abc_1.abstractmethod

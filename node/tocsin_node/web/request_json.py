@@ -37,6 +37,9 @@ _TRUE_IF_ABSENT = {
     job_pb2.PauseJobRequest.DESCRIPTOR: ("hold", "hold_triggers"),
     job_pb2.DeleteJobRequest.DESCRIPTOR: ("keep_archived_runs",),
     job_pb2.CountLossesRequest.DESCRIPTOR: ("keep_archived_runs",),
+    job_pb2.TriggerJobRequest.DESCRIPTOR: ("default_shell",),
+    job_pb2.TriggerJobLaterRequest.DESCRIPTOR: ("default_shell",),
+    job_pb2.TriggerJobsRequest.Trigger.DESCRIPTOR: ("default_shell",),
 }
 
 _EVENT_KIND = run_pb2.EventKind.DESCRIPTOR

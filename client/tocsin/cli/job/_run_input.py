@@ -58,11 +58,10 @@ def _exact_advice(name: str, text: str, kind: str | None) -> str:
 
 
 def with_default_shell(job: Job, payload: bytes) -> bytes:
-    """A replacement's command stops at a failed step, if the job's own command does by default."""
-    stored = _scripts.read(job.payload) if job.handler == _scripts.HANDLER else None
-    if stored is None or stored.get("shell") != _scripts.STRICT_SHELL:
+    """The payload as the run will have it."""
+    if job.handler != _scripts.HANDLER:
         return payload
-    return _scripts.settled(payload, is_edit=False)
+    return _scripts.settled_override(job.payload, payload)
 
 
 def dropped(job: Job, payload: bytes) -> list[str]:
