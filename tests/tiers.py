@@ -167,6 +167,7 @@ BROAD_FILES = (
     "features/test_per_key.py",
     "features/test_problems.py",
     "features/test_repair.py",
+    "features/test_repair_backoffs.py",
     "features/test_tasks.py",
     "imports/test_kubernetes.py",
     "imports/test_kubernetes_places.py",
