@@ -219,7 +219,8 @@ def dismiss(sim, job):
         for work in job.work.values():
             sim.model.dismissed(work, stops=False)
         job.counts = {}
-        rows = [row for row in sim.rows_of(job) if row.kind not in ("stuck", "retrying")]
+        unfinished = "stuck", "retrying", "failing"
+        rows = [row for row in sim.rows_of(job) if row.kind not in unfinished]
         sim.dismiss(job, "--note 'not needed'", rows)
 
 

@@ -42,11 +42,13 @@ class _Comparison:
         self._counts = {row.kind: row for row in counts}
         self._stuck = [row for row in rows if row.kind == "stuck"]
         self._retried_count = sum(row.count for row in rows if row.kind == "retried")
-        computed = *COUNTS, "stuck", "retrying", "retried"
+        self._failing = [row for row in rows if row.kind == "failing"]
+        computed = *COUNTS, "stuck", "retrying", "retried", "failing"
         self._stored = [row for row in rows if row.kind not in computed]
 
     def faults(self, is_bounded):
         yield from self._stuck_rows()
+        yield from self._failing_rows()
         shown = {}
         for row in self._stored:
             entered = [work for work in self._work_of(row) if work.entry]
@@ -90,6 +92,23 @@ class _Comparison:
             hung_for = max((self._age(call) for call in work.running), default=timedelta(0))
             if hung_for > LONGEST_ALLOWANCE + 3 * self._job.slowest and not work.is_stuck:
                 yield f"{work} has hung for {hung_for}, and is not listed as stuck"
+
+    def _failing_rows(self):
+        for work in self._job.work.values():
+            work.is_failing = False
+        for row in self._failing:
+            covered = self._work_of(row)
+            for work in covered:
+                work.is_failing = True
+            if blamed := {*row.parts} & covered[-1].finished:
+                yield f"the row {described(row)} blames {min(blamed)}, which has finished"
+        for work in self._job.work.values():
+            # During a retry, an earlier call's failure says nothing about its part.
+            is_first_try = work.running and not (work.entry or work.request)
+            calls = (work.calls[part] for part in work.unfinished if part in work.calls)
+            failed_count = sum(call.result == "failed" for call in calls)
+            if is_first_try and failed_count > self._job.spec.tolerate and not work.is_failing:
+                yield f"{work} runs with {failed_count} failed parts, and is not listed as failing"
 
     def _may_be_stuck(self, work):
         if work.is_active:

@@ -71,6 +71,7 @@ class Work:
     is_done: bool = False  # it has succeeded, perhaps with tolerated parts
     was_tolerated: bool = False  # it has had a success with tolerated parts
     is_stuck: bool = False  # the list showed it as stuck when it was last read
+    is_failing: bool = False  # likewise, as running with failed parts
     is_retried: bool = False  # the list showed it as being retried when it was last read
     is_superseded: bool = False  # its key was cancelled
     is_written_off: bool = False
@@ -300,6 +301,8 @@ class Model:
             for work in job.work.values():
                 work.may_await_repair |= work.is_due and self.lacks_input(job, work)
                 work.may_be_restarted = work.is_stuck
+                if work.is_failing and not work.entry:
+                    self._enter(self.jobs[work.job], work, "failed", is_certain=False)
 
     def triggered(self, name, run, key=""):
         """No job has `per_key`, so a newer run settles no earlier one of its key."""
@@ -347,11 +350,11 @@ class Model:
         job = self.jobs[name]
         nameless_runs = {row.run for row in rows if row.part_count and not row.parts}
         retried_runs = {row.run for row in rows if row.running}
-        blaming_runs = {row.run for row in rows if row.kind == "stuck" and part in row.parts}
+        unfinished = (row for row in rows if row.kind in ("stuck", "failing"))
+        blaming_runs = {row.run for row in unfinished if part in row.parts}
         naming_runs = {row.run for row in rows if part in row.parts}
         for work in job.work.values():
-            has_ended = part in work.calls and work.calls[part].result in ("failed", "cancelled")
-            is_stopped = work.is_stuck and (has_ended or work.run in blaming_runs)
+            is_stopped = work.run in blaming_runs
             is_named = work.entry and not (work.entry.before_upgrade or work.run in nameless_runs)
             if work.is_active and work.run not in naming_runs:
                 is_named = False  # The entry is from before this part existed.

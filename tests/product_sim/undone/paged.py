@@ -12,10 +12,11 @@ def faults(model, paged):
         name = job.spec.name
         counted = [row.kind for row in job.counts.values() if not row.quiet]
         possible = [work for work in job.entered if not work.entry.quiet]
+        is_failing = any(work.is_failing for work in job.work.values())
         certain = [w for w in possible if w.entry.is_certain and w.entry.quiet is not None]
         if name in paged and job.is_silent:
             yield f"{name} has a series during a silent pause"
-        elif name in paged and not (possible or counted):
+        elif name in paged and not (possible or counted or is_failing):
             yield f"{name} has a series, but no stored entry that is not quiet"
         elif name not in paged and not job.is_silent:
             for work in certain[:1]:

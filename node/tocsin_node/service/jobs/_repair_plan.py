@@ -21,7 +21,7 @@ from tocsin_node.core.model import Cause, Job, Overlap, Period, Run, RunState
 from tocsin_node.core.model.periods import span
 from tocsin_node.core.rerun import RestOfRepair
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules.by_request import finishing, recreating, relisting
+from tocsin_node.core.rules.by_request import failed_parts, finishing, recreating, relisting
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pipelines import repairs, reruns
@@ -48,6 +48,9 @@ _TOO_MANY = f"one repair starts at most {RUNS_MAX:,} runs; repeat it when those 
 _OWN_TIME_DONE = (
     "another run has done its own time, so a retry would repeat that; backfill the other times "
     "that it covered with --again"
+)
+_AFTER_SIBLINGS = (
+    "the run's other parts must end before these can be retried; repeat the repair then"
 )
 _AFTER_BACKFILL = "earlier times must be backfilled first; repeat the repair when those have ended"
 
@@ -166,6 +169,10 @@ class JobPlanner:
 
     def _decided(self, only: set[str] | None, unlisted: Sequence[Row]) -> Iterator[Step | None]:
         other_stuck, without_row = dict(self._stuck), set(only or ())
+        for row in self._failing_rows(only):
+            if self._part in ("", *row.parts):
+                without_row.discard(row.run)  # Naming it does not mean that its other parts hang.
+            yield self._of_failing(row)
         for row in self._rows(unlisted):
             if not self._is_wanted(row):
                 yield None
@@ -210,6 +217,29 @@ class JobPlanner:
             if not self._removed.has(self._job, row.run):
                 yield row
         yield from self._removed.rows(self._job)
+
+    def _failing_rows(self, only: set[str] | None) -> Iterator[Row]:
+        for row in undone.failing_rows(self._state, self._job):
+            if is_in(self._period, row.period) and (only is None or row.run in only):
+                yield row
+
+    def _of_failing(self, row: Row) -> Step | None:
+        """The step for the failed parts of a run that continues."""
+        state, parent = self._state, self._state.runs.get(row.run)
+        if parent is None or not failed_parts.is_failing(parent):
+            return None  # It has ended during a pause of this plan, and may have an entry now.
+        if self._relist and relisting.has_list(self._job, parent, None):
+            return Step(row, Action.REFUSE, advice.STILL_LISTED)
+        if advice.is_withdrawn(state, self._job.name):
+            return Step(row, Action.REFUSE, str(advice.for_removed_run(row.job)))
+        parts = list(failed_parts.stored(state, parent))
+        if len(parts) < row.part_count or not failed_parts.can_retry_early(state, parent):
+            return Step(row, Action.REFUSE, _AFTER_SIBLINGS)
+        if why := advice.why_outdated(state, self._job, parent, None):
+            return Step(row, Action.REFUSE, why)
+        self.work.stuck += ((part.name, part.hand_retry_count) for part in parts)
+        warnings = advice.repair_warnings(state, self._job, parent, None, keeps_list=True)
+        return Step(row, Action.RETRY, run_count=1, warnings=tuple(warnings))
 
     def _is_wanted(self, row: Row) -> bool:
         if self._period is None:

@@ -252,7 +252,7 @@ class Reader:
             await self._pace.pause_if_expired()
         return [
             row
-            for row in (*found, *stuck.values())
+            for row in (*found, *stuck.values(), *undone.failing_rows(self._state, job))
             if not hidden_work.is_hidden(self._state, row, self._caller)
             if not self._stuck.removed.has(job, row.run)
         ]

@@ -1,7 +1,7 @@
 """Completes a job's problem of undone work for one caller, from the rows of its list."""
 
 from collections.abc import Iterator
-from itertools import islice
+from itertools import chain, islice
 
 from tocsin import _advice
 from tocsin.diagnostics import Advice
@@ -54,9 +54,10 @@ def _of_rows(
     state: State, problem: Problem, caller: Caller, count: int, *, is_quiet: bool
 ) -> Problem:
     job = problem.job
+    every = chain(undone.failing_rows(state, job), undone.rows(state, job))
     rows = [
         row
-        for row in islice(undone.rows(state, job), ENTRIES_MAX + SAMPLE_MAX)
+        for row in islice(every, ENTRIES_MAX + SAMPLE_MAX)
         if row.quiet is is_quiet and not hidden_work.is_hidden(state, row, caller)
     ]
     first = min(rows, key=lambda row: row.time_ms, default=None)

@@ -13,6 +13,7 @@ from tocsin_node.core.model.periods import includes, is_known, single
 from tocsin_node.core.result import Applied, Reason, Result
 from tocsin_node.core.rules.by_request import (
     cancel_retry,
+    failed_parts,
     params,
     recreating,
     refused_input,
@@ -86,10 +87,12 @@ def repair_runs(state: State, command: RepairRuns) -> Result:
 
 def _restart(state: State, job: Job, name: str, hand_retry_count: int) -> bool:
     run = state.runs.get(name)
-    if run is None or run.job != job.name or run.is_parent or checks.ended(run):
+    if run is None or run.job != job.name or run.is_parent:
         return False
     if run.stage.must_stop or run.hand_retry_count != hand_retry_count:
         return False  # Another request has dealt with it since the plan.
+    if checks.ended(run):
+        return failed_parts.retry(state, run)
     undone_runs.add_stuck(state, run)
     restarts.begin(state, state.runs[name])
     return True
