@@ -89,6 +89,7 @@ def _trigger(sim, job, given, as_params=(), *, key="", hours=None, ignores_pause
     work = Work(job, given["order"], "", at or now, given, key=key, is_for_now=at is None)
     work.line = given.get("customer", "")
     work.is_refused = "curency" in given
+    work.gives_params = bool(params)
     work.ignores_pause = ignores_pause
     options = {"key": key or None, "at": at} | ({"ignore_pause": True} if ignores_pause else {})
     with sim.calls_deferred():
@@ -248,6 +249,7 @@ def run_a_day_again(sim, rng):
     if not days or sim.release.absent or sim.release.keeps_renamed:
         return
     day = max(days, key=lambda day: sum(w.state is State.DECIDED for w in sim.model.of(BILL, day)))
+    sim.repeated_days.add(day)
     sim.model.asked_again(day)
     sim.command(f"job backfill {BILL} --from {day} --through {day} --again --yes")
 
@@ -255,7 +257,7 @@ def run_a_day_again(sim, rng):
 def _can_run_again(sim, day: date):
     works = sim.model.of(BILL, day)
     is_plain = sim.has_one_schedule and not sim.has_calendar and not sim.model.paused
-    is_first_time = not sim.has_run_again
+    is_first_time = day not in sim.repeated_days
     return is_plain and is_first_time and any(work.state is State.DONE for work in works)
 
 
@@ -301,7 +303,7 @@ GROUPS = (
     (deploy_at_the_due_time,),
     (repair_a_period, pause_or_resume, dismiss),
     (pause_or_resume, edit_input),
-    (dismiss, dismiss, repair, run_a_day_again),
+    (dismiss, dismiss, dismiss, repair, run_a_day_again, run_a_day_again),
     (wait_long, set_timers),
 )
 FAULTS = fail_over, fail_over, move_shard, outage

@@ -44,6 +44,7 @@ class Work:
         label: the day, or the `order` that the trigger gave.
         key: the key of a timer.
         line: the key under `in_order`.
+        gives_params: its trigger set a parameter, which the job must then have.
         is_refused: the function cannot take its arguments.
     """
 
@@ -56,6 +57,7 @@ class Work:
     line: str = ""
     is_for_now: bool = False
     is_refused: bool = False
+    gives_params: bool = False
     ignores_pause: bool = False
     state: State = State.OWED
     run: str = ""
@@ -278,6 +280,13 @@ class Model:
 
     def _is_due(self, work):
         return (work.due <= self._now or bool(work.calls)) and not work.is_running
+
+    def check_held(self, rows):
+        """Rule 1: a run is held only "while its job's definition cannot take that input"."""
+        for row in (row for row in rows if row.kind == "held"):
+            for work in self.of(row.job):
+                if self.shows(row, work) and not (work.gives_params and not self.release.currency):
+                    self._report(1, f"{work} is held, although its job can take its input")
 
     def shows(self, row, work):
         if first_name(row.job) != work.job or (row.parts and work.part not in row.parts):

@@ -73,7 +73,7 @@ class Play(simulation.Simulation):
         self.rows = []  # at the last review
         self.refused = set()  # the triggers that the cluster did not accept
         self.call_counts = Counter()
-        self.has_run_again = False
+        self.repeated_days = set()
         self._rules = rules
         self._orders = itertools.count(1)
         self._hangs = []
@@ -86,7 +86,8 @@ class Play(simulation.Simulation):
         self.steps += rng.sample(actions.FAULTS, rng.choice((0, 1, 1)))
         self.has_calendar = actions.edit_calendar in self.steps
         self.is_synced = rng.random() < 0.5
-        self.fate_weights = 10, rng.choice((1, 3, 6)), 1, rng.choice((0, 0, 1))
+        dismisses = actions.dismiss in self.steps
+        self.fate_weights = 10, rng.choice((3, 6) if dismisses else (1, 3, 6)), 1, rng.choice((0, 0, 1))
         # The team dismisses a renamed job's times by the clock, and a holiday ends at midnight.
         may_have_jitter = not (self.has_calendar or actions.rename_and_roll_back in self.steps)
         self.release = releases.Release(
@@ -94,7 +95,7 @@ class Play(simulation.Simulation):
             zone=rng.choice(actions.ZONES),
             word=rng.choice(("today", "today", "yesterday")),
             jitter_hours=rng.choice((0, 0, 3)) if may_have_jitter else 0,
-            parts=rng.choice(("", "", "fixed", "listed")),
+            parts=rng.choice(("fixed", "listed", *[""] * (1 if dismisses else 2))),
             on_excluded=rng.choice(("skip", "next")) if self.has_calendar else "",
             keep_runs=rng.choice((None, 1, 2)),
             overlap=rng.choice(("allow", "allow", "queue_one", "per_key")),
@@ -179,7 +180,6 @@ class Play(simulation.Simulation):
         return f"order-{next(self._orders)}"
 
     def command(self, line, *, codes=(0,)):
-        self.has_run_again |= "--again" in line
         return self.terminal.run(line, codes=codes)
 
     def deploy(self, release):
@@ -309,6 +309,7 @@ class Play(simulation.Simulation):
             self.note(f"listed: {row.job} {row.kind} {row.run} {row.from_time} {row.parts}")
             if row.kind in self._count_kinds:
                 self.model.counted(row, self.rows)
+        self.model.check_held(self.rows)
         self.model.has_full_worker = any(w.is_small and w.call_count for w in self.workers)
         return self.model.unexplained(self.rows)
 
@@ -385,6 +386,8 @@ class Play(simulation.Simulation):
         self.end_hangs()
         if self.release.absent:
             self.deploy(replace(self.release, absent=frozenset()))
+        if any(work.gives_params for work in self.model.owed() if work.job == REMIND):
+            self.deploy(replace(self.release, currency=self.release.currency or "EUR"))
         if self.model.holidays:
             self.set_holidays(frozenset())
         for name in sorted(self.model.paused):
