@@ -200,7 +200,7 @@ class Play(simulation.Simulation):
         self.pause(TEAM)
         self.deploy(release)
         if f"job reconcile {TEAM}/" in self.terminal.output:
-            self.command(f"job reconcile {TEAM}/")
+            self.command(f"job reconcile {TEAM}/ --yes")
         if not was_paused:
             self.resume(TEAM)
 
@@ -223,7 +223,11 @@ class Play(simulation.Simulation):
         self.model.paused.remove(name)
         if skip:
             self.model.skipped(name)
-        self.command(f"{'namespace' if name == TEAM else 'job'} resume {name}{' --skip' * skip}")
+        if name != TEAM:
+            self.command(f"job resume {name}{' --skip' * skip}")
+        elif self.command(f"namespace resume {TEAM}", codes=actions.ANY_REFUSAL):
+            self.command(f"job reconcile {TEAM}/ --yes")  # The refusal advises it.
+            self.command(f"namespace resume {TEAM}")
 
     def trigger_refused(self, work):
         """A removed task accepts the triggers of old processes for a day."""
