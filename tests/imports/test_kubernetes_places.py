@@ -110,7 +110,8 @@ def test_apply_warns_of_a_stored_job_for_the_same_cron_job(run, is_released):
     run("job apply -f trial")
     run("import kubernetes blue.yaml green.yaml")
     for command in ("diff -f imported", "apply -f imported --dry-run", "apply -f imported"):
-        done = run(f"job {command}", code=9 if "diff" in command else 0)
+        assert "would run twice" in run(f"job {command}", code=2).stderr
+        done = run(f"job {command} --force", code=9 if "diff" in command else 0)
         assert TWO_JOBS in done.stderr
         assert done.stderr.count("warning: the CronJob") == 1
     assert "the CronJob" not in run("job apply -f imported --prune --namespace default -y").stderr

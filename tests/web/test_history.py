@@ -187,7 +187,8 @@ async def test_a_bad_deploy_is_found_and_undone(web, monkeypatch):
     monkeypatch.setattr("tocsin.cli._suggest.TIMEOUT_S", DEADLINE_S)
 
     def file(command, *jobs):
-        return "---\n".join(f"job: blue/{j}\nqueue: blue\ncommand: {command}\n" for j in jobs)
+        keys = f"queue: blue\ncommand: {command}\ncron: '@yearly'\n"
+        return "---\n".join(f"job: blue/{job}\n{keys}" for job in jobs)
 
     user = await web.teams.user("editor:blue", name="deploy")
     deploy = "job apply -f - --prune --namespace blue --yes"
