@@ -5,6 +5,7 @@ Operators rely on that limit to erase data, so they must learn which jobs await 
 
 from collections.abc import AsyncIterator
 
+from tocsin import _advice
 from tocsin.diagnostics import Advice
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.undone_work import undone
@@ -41,5 +42,7 @@ def risk(namespace: str, detail: str) -> Risk:
         f"undone work{where} is older than limits.run_retention, and keeps its data until it is "
         "repaired or dismissed"
     )
-    fix = "see the rows with tocsin job undone JOB, and then repair or dismiss them"
-    return Risk(KIND, namespace, message, Advice(fix))
+    fix = Advice("repair or dismiss its oldest rows")
+    if namespace:
+        fix = Advice(f"{fix.check}; to see them", _advice.listing(f"{namespace}/"))
+    return Risk(KIND, namespace, message, fix)
