@@ -5,6 +5,7 @@ from collections import Counter
 from tests.product_sim.checks.check import Check
 from tests.product_sim.checks.executions import period_of
 
+EACH_DAY_SCHEMA = 14
 STARTS_AFTER = {
     "SUCCESS": ("SUCCEEDED",),
     "FAILURE": ("FAILED",),
@@ -16,6 +17,7 @@ class After(Check):
     def __init__(self, sim):
         super().__init__(sim)
         self._owed = []  # jobs, each with an upstream run
+        self._owed_days = []  # jobs, each with an upstream run and its period's unfollowed rest
         self._periods = {}  # that dependent runs inherit
         self._covered = Counter()  # further upstream runs, by dependent run
 
@@ -27,13 +29,40 @@ class After(Check):
         for life in self.history.jobs.values():
             for after in life.definition.after:
                 if after.job == run.life.name and run.state in STARTS_AFTER[after.condition.name]:
-                    self._owed.append((life, run))
+                    self._owe(life, run)
+
+    def _owe(self, life, upstream):
+        """jobs.md: a job that reads its time gets a run for each day of a merged upstream run."""
+        _, first_ms, last_ms, count = self._period_of(upstream)
+        is_dated = life.definition.latest_only is False
+        if is_dated and first_ms and count > 1 and self.history.schema >= EACH_DAY_SCHEMA:
+            self._owed_days.append([life, upstream, first_ms, last_ms])
+        else:
+            self._owed.append((life, upstream))
+
+    def _takes_day(self, run):
+        """Whether a run has the next times that its job owes for a merged upstream run."""
+        for owed in self._owed_days:
+            life, upstream, first_ms, last_ms = owed
+            if life is not run.life or upstream.name != run.shown.upstream:
+                continue
+            day = run.shown.origin.inherited
+            assert first_ms <= day.from_ms <= day.to_ms <= last_ms, f"{run} repeats a time"
+            assert day.to_ms - day.from_ms < 25 * 3_600_000, f"{run} is for several days"
+            self._periods[run] = day.nominal_time_ms, day.from_ms, day.to_ms, day.count
+            owed[2] = day.to_ms + 1
+            if day.to_ms == last_ms:
+                self._owed_days.remove(owed)
+            return True
+        return False
 
     def created(self, run):
         if run.cause != "AFTER":
             return
         if f".repair-{self.history.index}-" in run.name:
             self._replaces_evicted(run)
+            return
+        if self._takes_day(run):
             return
         owed = [
             each
@@ -82,6 +111,10 @@ class After(Check):
     def entry_applied(self):
         owed, self._owed = [each for each in self._owed if not self._is_covered(*each)], []
         assert not owed, f"{owed[0][0].name} has no run after {owed[0][1]}"
+
+    def finished(self):
+        for life, upstream, _, _ in self._owed_days:
+            assert life.deleted, f"{life.name} lacks a run for a day of {upstream}"
 
     def called(self, run, call):
         if run.root.cause == "AFTER":
