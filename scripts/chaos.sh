@@ -32,6 +32,7 @@ stages=(
   --stage standbys "$python tests.scheduler_sim.standbys"
   --stage product "$python tests.product_sim"
   --stage swarm 'make chaos SIM=swarm'
+  --stage rules 'make chaos SIM=rules'
   --stage long "$python tests.product_sim.long --seeds 300"
   --stage sharded "$python tests.product_sim.sharded --seeds 500"
   --stage rollouts "$python tests.product_sim.rollouts --seeds 500"

@@ -106,8 +106,11 @@ def _trigger(sim, job, given, as_params=(), *, key="", hours=None, ignores_pause
 
 
 def edit_input(sim, rng):
-    change = rng.choice(({"url": rng.choice("abc")}, {"currency": rng.choice(("", "EUR", "CHF"))}))
-    _edit(sim, rng, **change)
+    """Changes an argument, or whether and how `currency` is a parameter, while timers wait."""
+    set_timers(sim, rng)
+    name, values = rng.choice((("url", "abc"), ("currency", ("", "EUR", "CHF"))))
+    others = [value for value in values if value != getattr(sim.release, name)]
+    _edit(sim, rng, **{name: rng.choice(others)})
 
 
 def edit_description(sim, rng):

@@ -87,7 +87,12 @@ class Play(simulation.Simulation):
         self.has_calendar = actions.edit_calendar in self.steps
         self.is_synced = rng.random() < 0.5
         dismisses = actions.dismiss in self.steps
-        self.fate_weights = 10, rng.choice((3, 6) if dismisses else (1, 3, 6)), 1, rng.choice((0, 0, 1))
+        self.fate_weights = (
+            10,
+            rng.choice((3, 6) if dismisses else (1, 3, 6)),
+            1,
+            rng.choice((0, 0, 1)),
+        )
         # The team dismisses a renamed job's times by the clock, and a holiday ends at midnight.
         may_have_jitter = not (self.has_calendar or actions.rename_and_roll_back in self.steps)
         self.release = releases.Release(

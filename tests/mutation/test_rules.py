@@ -1,0 +1,84 @@
+"""The model of the five rules finds a planted bug in each.
+
+Each mutant names a seed that catches it. A change to what the seeds draw may need other seeds.
+"""
+
+from functools import partial
+
+import pytest
+
+from tests.mutation.mutant import Mutation, assert_caught
+from tests.product_sim.rules import races
+from tests.product_sim.rules.simulation import play
+from tests.scheduler_sim.simulation import Violation
+from tocsin_node.core import given
+from tocsin_node.core.rules.by_request import keyed
+from tocsin_node.core.rules.kernel import jobs
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.leader.dispatch.ready import ReadyOrder
+from tocsin_node.planning.dismissed_parts import DismissedParts
+
+
+def _breaks(rule, *, seed):
+    """Any other failure of the seed does not count."""
+
+    def check():
+        try:
+            play(seed, rules=[rule])
+        except Violation as violation:
+            print(violation)
+            if f" rule {rule}" in str(violation):
+                raise
+
+    return check
+
+
+MUTATIONS = (
+    Mutation(
+        "rule 1: an edit forgets an argument that had filled a parameter",
+        given._given_arguments,
+        "return own | _taken(origin)",
+        "return own",
+        _breaks(1, seed=14),
+    ),
+    Mutation(
+        "rule 2: a key's next timer replaces a late one",
+        keyed._is_late_timer,
+        "return is_due_timer and sets_timer",
+        "return False",
+        _breaks(2, seed=33),
+    ),
+    Mutation(
+        "rule 2: an edit passes over a time that has just come due",
+        jobs.update_job,
+        "occurrences.decide_all(state, job, command.decisions)",
+        "job",
+        partial(races.play, 0),
+    ),
+    Mutation(
+        "rule 3: --again runs a dismissed part",
+        DismissedParts.of_run,
+        "if run.origin.only:",
+        "if True:",
+        _breaks(3, seed=648),
+    ),
+    Mutation(
+        "rule 4: a trigger for now passes a pause",
+        holds.is_held,
+        "if pause.holds_triggers:",
+        "if False:",
+        _breaks(4, seed=18),
+    ),
+    Mutation(
+        "rule 5: a retry that waits hides the runs behind it",
+        ReadyOrder._insert,
+        "pool.levels.get((ticket.priority, ticket.is_alert, ticket.retry))",
+        "next(iter(pool.levels.values()), None)",
+        _breaks(5, seed=37),
+    ),
+)
+
+
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
+def test_the_bug_is_caught(mutation, caplog):
+    assert_caught(mutation, caplog, failures=Violation)

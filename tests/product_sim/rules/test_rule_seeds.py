@@ -1,0 +1,16 @@
+"""A few fixed histories of the five rules. `make chaos SIM=rules` searches new ones."""
+
+import pytest
+
+from tests.product_sim.rules import races
+from tests.product_sim.rules.simulation import play
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_history_keeps_the_five_rules(seed):
+    play(seed)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_no_time_is_lost_to_an_edit_or_a_change_of_leader(seed):
+    assert races.play(seed).keys
