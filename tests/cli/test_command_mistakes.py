@@ -219,6 +219,7 @@ def test_commands_on_a_cluster(real, tmp_path):
     done = tocsin(f"{backfill} --through 2020-12-24")
     assert done.stdout == "would run 7 occurrences\n"
     assert done.stderr.splitlines() == [
+        "period: from 2020-12-18 00:00:00 through 2020-12-24 23:59:59 in UTC",
         "the last occurrence included is 2020-12-24 02:00:00Z",
         "warning: these runs get new idempotency keys, so they repeat any finished work",
     ]

@@ -20,6 +20,7 @@ class Pipeline:
     async def serve(self):
         async def step(ctx, line=""):
             name = f"{ctx.job.partition('/')[2]} {ctx.nominal_time.astimezone(UTC):%d %H:%M}"
+            assert ctx.covers_from <= ctx.covers_to  # Reading its period, it does all its times.
             if name in self.broken:
                 raise RuntimeError("broken")
             self.ran.append(name)
