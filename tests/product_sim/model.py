@@ -132,7 +132,9 @@ class Run:
     def is_held(self):
         """pausing.md: only `ignore_pause` passes a hold, unless an earlier release began it."""
         root = self.root
-        if self.life.holds_triggers and not getattr(root.request, "ignore_pause", False):
+        was_asked = getattr(root.request, "ignore_pause", False)
+        is_stored = root.shown.origin.ignored_hold_index > 0  # An older schema lacks the option.
+        if self.life.holds_triggers and not (was_asked and is_stored):
             return bool(self.life.hold_index)
         is_timer = root.shown.due_time_ms > root.shown.create_time_ms
         is_timer = not root.is_set_for_now if root.set_index else is_timer

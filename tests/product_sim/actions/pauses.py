@@ -47,7 +47,7 @@ async def trigger_during_hold(sim, job):
     await asyncio.sleep(sim.rng.random() * 0.1)
     await sim.user_of(job).pause_job(job, hold=True)
     await asyncio.sleep(sim.rng.random())
-    await trigger(sim, job, ignore_pause=True)
+    await trigger(sim, job)
     await asyncio.sleep(sim.rng.choice((1, 5)))
     await sim.user_of(job).resume_job(job, skip=sim.rng.random() < 0.3)
 

@@ -28,7 +28,8 @@ def _values(sim, job):
     return values
 
 
-async def trigger(sim, job, delay=None, *, ignore_pause=False):
+async def trigger(sim, job, delay=None):
+    """One for now passes the runs of any hold. The other kinds of trigger wait for the resume."""
     payload = b'{"trigger": %d}' % sim.number() if sim.rng.random() < 0.2 else None
     return await sim.user_of(job).trigger(
         job,
@@ -36,7 +37,7 @@ async def trigger(sim, job, delay=None, *, ignore_pause=False):
         params=_values(sim, job),
         delay=delay,
         again=delay is None,
-        ignore_pause=ignore_pause,
+        ignore_pause=delay is None,
     )
 
 
