@@ -159,7 +159,8 @@ def _check_undone(state, job, first_schema):
     assert len(names) == len(set(names)), f"a run is listed twice among {names}"
     loud = [row for row in undone_rows.rows(state, job) if not row.quiet]
     total = undone_rows.counts(state, job)[0]
-    assert _weight(loud) == total, f"{job.name} is counted unlike its rows {loud}"
+    shown = loud + undone_rows.failing_rows(state, job)
+    assert _weight(shown) == total, f"{job.name} is counted unlike its rows {shown}"
     # An event's count leaves out the failures from before the list existed.
     later = [row for row in loud if not row.is_earlier]
     assert _weight(later) == undone.count(state, job.name), f"events miscount {job.name}: {later}"

@@ -404,7 +404,9 @@ def _listed_runs(s, job):
 def repair_undone(s):
     if (job := s.some_job()) and s.state.schema >= c.RepairRuns.schema:
         names, unfinished = _listed_runs(s, job)
-        stuck = tuple((name, s.state.runs[name].hand_retry_count) for name in unfinished)
+        parts = s.state.run_indexes[job.name].children if job.name in s.state.run_indexes else None
+        restarted = *unfinished, *(s.some(parts.failed, 2) if parts else ())
+        stuck = tuple((name, s.state.runs[name].hand_retry_count) for name in restarted)
         s.apply(c.RepairRuns(s.key(), job.name, names[::2], stuck, relisted=names))
 
 
