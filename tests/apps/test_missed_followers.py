@@ -3,6 +3,7 @@
 import pytest
 
 from tests.apps.test_removed_jobs import EACH_HOUR, shop  # noqa: F401
+from tocsin_node.core.rules.undone_work import undone
 
 # ruff: noqa: F811
 
@@ -131,6 +132,15 @@ async def test_undoing_an_edit_of_after_follows_each_run_once(billing, ends_mean
     await billing.cluster.advance(5)
     assert await repair(billing, gap=True) == [0, 1, 2]
     assert await billing.rows() == []
+
+
+async def test_rows_beyond_the_bound_become_a_count_with_their_times(billing, monkeypatch):
+    monkeypatch.setattr(undone, "ENTRIES_MAX", 2)
+    await billing.cluster.advance("4h")
+    await billing.deploy(bill=EACH_HOUR, report={})
+    rows = await billing.client.list_undone("shop/report")
+    found = sorted((row.kind, row.from_time.hour, row.to_time.hour) for row in rows)
+    assert found == [("gap", 1, 1), ("gap", 2, 2), ("older", 3, 4)]
 
 
 async def test_a_job_owes_nothing_to_an_upstream_job_that_it_never_had(billing):

@@ -27,7 +27,6 @@ from msgspec.structs import replace
 from tocsin_node.core import command as commands
 from tocsin_node.core import dates
 from tocsin_node.core.model import Cause, Job, JobSpec, Run, RunState, utc_name
-from tocsin_node.core.model.periods import span
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import recreating
 from tocsin_node.core.rules.events import failed_runs
@@ -43,6 +42,7 @@ from tocsin_node.planning import deletions, outdated, surplus
 from tocsin_node.planning.gaps import Gap
 from tocsin_node.planning.surplus import Surplus, Version
 
+FOUND_MAX = 2_000  # runs of one upstream job; beyond that, their count is a lower bound
 LATE_MAX = 100  # the successes that the record of a deleted job keeps
 
 
@@ -88,7 +88,7 @@ class _Rows:
         entries = (self._entry(run, is_detached) for run in wanted if run.name not in self._known)
         new = (entry for entry in entries if entry.run not in self._state.runs)
         before = len(self._found)
-        self._found += islice(new, undone.ENTRIES_MAX + 1)
+        self._found += islice(new, FOUND_MAX)
         return len(self._found) > before
 
     def add_ended(
@@ -131,13 +131,19 @@ class _Rows:
             if late.end_time_ms >= since_ms and entry.upstream not in self._known:
                 self._found.append(entry)
 
-    def entries(self) -> tuple[Entry, ...]:
-        room = max(0, undone.ENTRIES_MAX - len(self._listed))
-        unnamed_count = len(self._found[room:]) + self._is_partial
-        if not unnamed_count:
+    def entries(self, *, dropped_count: int = 0) -> tuple[Entry, ...]:
+        """Those for which the list has no room become a count, which still shows their times.
+
+        Args:
+            dropped_count: how many listed rows the same command drops.
+        """
+        room = max(0, undone.ENTRIES_MAX - len(self._listed) + dropped_count)
+        unnamed = self._found[room:]
+        if self._is_partial:
+            unnamed.append(self._blank)
+        if not unnamed:
             return tuple(self._found)
-        now_ms = self._blank.time_ms
-        return Entry(Kind.OLDER, span(now_ms, now_ms, unnamed_count), now_ms), *self._found[:room]
+        return undone.counted(unnamed), *self._found[:room]
 
     def _name(self, upstream: Run, is_detached: bool) -> str:
         if not is_detached:
@@ -222,13 +228,13 @@ def of_edit(state: State, job: Job, spec: JobSpec) -> Edit:
     history = list(surplus.versions(state, job, state.time_ms))
     for upstream in _upstream_jobs(state, spec):
         _add_lapse(state, rows, job, upstream, _lapse(history, spec, upstream.name))
-    reattached = (
+    reattached = tuple(
         entry.run
         for entry in undone.entries(state, job.name)
         if _follows_success(spec, entry.upstream_job)
         and outdated.lacks_upstream_success(state, entry)
     )
-    return Edit(rows.entries(), tuple(reattached))
+    return Edit(rows.entries(dropped_count=len(reattached)), reattached)
 
 
 def of_rollback(state: State, job: Job, spec: JobSpec, judge: Surplus) -> tuple[Entry, ...]:
@@ -260,7 +266,7 @@ def _owed_runs(state: State, job: Job) -> Iterator[Run]:
     listed = (entry for entry in unfolded(undone.entries(state, job.name)) if _is_owed_run(entry))
     runs = {
         entry.run: state.runs.get(entry.run) or recreating.pending(state, job, entry)
-        for entry in islice(listed, undone.ENTRIES_MAX + 1)
+        for entry in islice(listed, FOUND_MAX)
     }
     names = chain(outdated.unfinished(state, job.name), failed_runs.names(state, job.name))
     others = (state.runs[name] for name in names if name not in runs)
