@@ -33,7 +33,11 @@ class Schedules(Check):
         before = life.definitions[-2:][0]
         if (life.paused or life.has_backlog) and before.schedules == life.definition.schedules:
             return
-        assert not life.undecided(sent_ms - 1), f"{life.name} applies to times before its edit"
+        passed = life.undecided(sent_ms - 1)
+        if _timing(before) == _timing(life.definition) and before.on_excluded == "NEXT":
+            # calendars.md: a moved time has no run until it is due.
+            passed = [each for each in passed if due_ms(before, each) < sent_ms]
+        assert not passed, f"{life.name} applies to times before its edit"
 
     def covers(self, run, times):
         life, job = run.life, run.life.definition
@@ -134,3 +138,7 @@ class Schedules(Check):
 
     def awaited(self):
         return [f"{life.name} fires late" for life in self.history.jobs.values() if not life.paused]
+
+
+def _timing(job):
+    return job.schedules, job.exclusions, job.on_excluded, job.jitter

@@ -18,15 +18,18 @@ from tocsin_node.planning.needs import time_text
 def keeps_mark(job: Job, spec: JobSpec, now_ms: int) -> bool:
     """Whether an edit leaves past times undecided.
 
-    Moved times stay so while the job keeps its calendars, so that they follow a calendar's edit.
+    Moved times stay so unless the edit changes when they are due, and so follow a calendar's edit.
     """
     old = job.template
     if old.written_schedules != spec.schedules:
         return False
-    has_same_calendars = (old.exclusions, old.on_excluded) == (spec.exclusions, spec.on_excluded)
-    if has_same_calendars and planner.has_moved_times(job, now_ms, now_ms):
+    if _delays(old) == _delays(spec) and planner.has_moved_times(job, now_ms, now_ms):
         return True
     return _has_due_times(job, now_ms)
+
+
+def _delays(spec: JobSpec) -> object:
+    return spec.exclusions, spec.on_excluded, spec.jitter_ms
 
 
 def skipped_times(state: State, job: Job, spec: JobSpec, now_ms: int) -> tuple[int, int] | None:
