@@ -14,7 +14,7 @@ from tocsin_node.core.rules.definitions import retiring
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.loop import LeaderLoop
-from tocsin_node.planning import missed_followers
+from tocsin_node.planning import awaited, missed_followers
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
@@ -34,7 +34,7 @@ def is_task(job: Job) -> bool:
     return not (spec.written_schedules or spec.fixed_delay_ms or spec.after or spec.notify)
 
 
-def deletion(state: State, key: RequestKey, job: Job, version: int) -> DeleteJob:
+def deletion(state: State, key: RequestKey, job: Job, version: int, now_ms: int) -> DeleteJob:
     """The command that completes a job's removal by a deploy."""
     return DeleteJob(
         key,
@@ -44,6 +44,7 @@ def deletion(state: State, key: RequestKey, job: Job, version: int) -> DeleteJob
         keep_archived_runs=True,
         is_removal=True,
         late_successes=missed_followers.late_successes(state, job),
+        awaited=awaited.at_removal(state, job, now_ms),
     )
 
 
@@ -90,7 +91,8 @@ class Retirements(LeaderLoop):
         await self._wake.wait(CHECK_MS if self._has_retired else None)
 
     async def _delete(self, job: Job) -> None:
-        command = deletion(self._replica.state, RequestKey("", b""), job, job.version)
+        now_ms = self._replica.clock.now_ms()
+        command = deletion(self._replica.state, RequestKey("", b""), job, job.version, now_ms)
         (result,) = await self._replica.execute_many([command], reserved=True)
         if isinstance(result, Rejected) and result.reason not in _EXPECTED:
             log.error("cannot delete retired job %s: %s", job.name, result.message)

@@ -34,6 +34,7 @@ def of_retired(state: State, job: Job) -> Removed | None:
     retired_ms = state.pauses[job.name].retired_ms
     is_replanned = job.mark_time_ms > retired_ms  # Its next time is then after the gap.
     record = Removed(job.name, job.uid, retired_ms, 0 if is_replanned else job.next_time_ms or 0)
+    record = replace(record, awaited=state.pauses[job.name].awaited)
     record = erasing.with_status(state, job, record)
     return None if record.was_finished else record
 

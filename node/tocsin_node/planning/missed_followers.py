@@ -15,6 +15,7 @@ to be missing:
 The upstream job's stored runs are the evidence. If older ones have been evicted, a further row
 counts as unknown work. A removed job's consecutive times share a row instead (gaps.py), which needs
 no stored runs. A retired job's runs are deleted with it, so its record keeps their times.
+A removed follower keeps the earlier times that it still awaited (awaited.py).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -26,7 +27,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import command as commands
 from tocsin_node.core import dates
-from tocsin_node.core.model import Cause, Job, JobSpec, Run, RunState, utc_name
+from tocsin_node.core.model import Awaited, Cause, Job, JobSpec, Period, Run, RunState, utc_name
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import recreating
 from tocsin_node.core.rules.events import failed_runs
@@ -38,7 +39,7 @@ from tocsin_node.core.store import after_results
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind, LateSuccess, split_of, unfolded
-from tocsin_node.planning import deletions, outdated, surplus
+from tocsin_node.planning import awaited, deletions, outdated, surplus
 from tocsin_node.planning.gaps import Gap
 from tocsin_node.planning.surplus import Surplus, Version
 
@@ -120,16 +121,26 @@ class _Rows:
         if deletion is None or not (self._needs_times and _follows_success(self._spec, upstream)):
             return
         for late in deletion.late_successes:
-            stamp = utc_name(late.period.nominal_time_ms)
-            entry = replace(
-                self._blank,
-                period=late.period,
-                run=f"{self._job}/after-{stamp}.{deletion.uid}",
-                upstream=f"{upstream}/{stamp}",
-                upstream_end=RunState.SUCCEEDED,
-            )
-            if late.end_time_ms >= since_ms and entry.upstream not in self._known:
-                self._found.append(entry)
+            if late.end_time_ms >= since_ms:
+                self._add_success(upstream, deletion.uid, late.period)
+
+    def add_evicted(self, upstream: Job, times: tuple[Awaited, ...]) -> None:
+        """Adds the followers of the times that the job awaited, if their runs are gone."""
+        if self._needs_times and _follows_success(self._spec, upstream.name):
+            for period in awaited.evicted_successes(self._state, self._job, upstream, times):
+                self._add_success(upstream.name, upstream.uid, period)
+
+    def _add_success(self, upstream: str, uid: int, period: Period) -> None:
+        stamp = utc_name(period.nominal_time_ms)
+        entry = replace(
+            self._blank,
+            period=period,
+            run=f"{self._job}/after-{stamp}.{uid}",
+            upstream=f"{upstream}/{stamp}",
+            upstream_end=RunState.SUCCEEDED,
+        )
+        if entry.upstream not in self._known and entry.run not in self._state.runs:
+            self._found.append(entry)
 
     def entries(self, *, dropped_count: int = 0) -> tuple[Entry, ...]:
         """Those for which the list has no room become a count, which still shows their times.
@@ -176,6 +187,7 @@ def of_return(
     blank: Entry,
     *,
     since_ms: int,
+    awaited_times: tuple[Awaited, ...],
     times: Gap | None,
     needs_times: bool,
 ) -> tuple[Entry, ...]:
@@ -195,6 +207,7 @@ def of_return(
     for upstream in _upstream_jobs(state, spec):
         has_range = times is not None and times.upstream == upstream.name
         rows.add_ended(upstream, is_in_absence, is_missed, lacks_successes=not has_range)
+        rows.add_evicted(upstream, awaited_times)
         rows.add_deleted(upstream.name, since_ms)
     return rows.entries()
 

@@ -5,6 +5,7 @@ from typing import Annotated, ClassVar
 from tocsin_node.core.command.base import Command, Decision, Plan, RequestKey
 from tocsin_node.core.compat import Since
 from tocsin_node.core.model import (
+    Awaited,
     JobSpec,
     PauseCause,
     Period,
@@ -69,6 +70,7 @@ class DeleteJob(Command, frozen=True, tag=4):
     keep_archived_runs: Annotated[bool, Since(9)] = False
     is_removal: Annotated[bool, Since(13)] = False  # by a deploy; the job must owe no work
     late_successes: Annotated[tuple[LateSuccess, ...], Since(14)] = ()  # as in `Removed`
+    awaited: Annotated[tuple[Awaited, ...], Since(14)] = ()  # likewise
 
 
 class EraseHistory(Command, frozen=True, tag=177):
@@ -107,6 +109,7 @@ class PauseJob(Command, frozen=True, tag=5):
     ends_restore: Annotated[bool, Since(9)] = False  # without `hold`, this also ends a hold
     retires: Annotated[bool, Since(13)] = False  # see rules/definitions/retiring.py
     holds_triggers: Annotated[bool, Since(14)] = False  # with `hold`; see `Pause`
+    awaited: Annotated[tuple[Awaited, ...], Since(14)] = ()  # with `retires`; see `Pause`
 
 
 class ResumeJob(Command, frozen=True, tag=6):

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec.structs import replace
 
 from tocsin_node.core.compat import Since
-from tocsin_node.core.model import JobSpec, Record, namespace_of
+from tocsin_node.core.model import Awaited, JobSpec, Record, namespace_of
 from tocsin_node.core.undone import LateSuccess
 
 REMOVED_MAX = 100_000
@@ -47,6 +47,8 @@ class Removed(Record, frozen=True):
     # These two are only in `State.removed`; see rules/recovery/lost_jobs.py.
     is_lost: Annotated[bool, Since(14)] = False  # It was not deleted, but lost in a restore.
     is_erased: Annotated[bool, Since(14)] = False  # Its runs have been erased since.
+    # Only in `State.deleted_schedules`, for a follower; see planning/awaited.py.
+    awaited: Annotated[tuple[Awaited, ...], Since(14)] = ()
 
 
 class RemovedJobs:

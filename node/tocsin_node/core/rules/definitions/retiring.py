@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core.command import Decision, UpdateJob
-from tocsin_node.core.model import Cause, Job, JobSpec, Run, ScheduleKind
+from tocsin_node.core.model import Awaited, Cause, Job, JobSpec, Run, ScheduleKind
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pauses import holds
@@ -63,13 +63,13 @@ def is_routine(run: Run) -> bool:
     return run.cause in (Cause.SCHEDULE, Cause.FIXED_DELAY, Cause.AFTER)
 
 
-def retire(state: State, job: Job) -> None:
+def retire(state: State, job: Job, awaited: tuple[Awaited, ...]) -> None:
     """Marks the pause of a job that a deploy has just removed, and drops its latest-only rows.
 
     If its namespace is paused, as in a rollback, nothing of the job may run after that pause. The
     pause of its queue has the same effect, which old journals depend on.
     """
-    pause = replace(state.pauses[job.name], retired_ms=state.time_ms)
+    pause = replace(state.pauses[job.name], retired_ms=state.time_ms, awaited=awaited)
     if is_shut(state, job.name, job.template.queue):
         pause = replace(pause, hold_index=state.index)
     state.put_pause(pause)
