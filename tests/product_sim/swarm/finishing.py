@@ -34,7 +34,7 @@ class Finishing:
         self.periods = rng.choice((self.periods, (2, 3, 4)))
         self.features = list(dict.fromkeys([*self.features, "latest_only"]))
         self.behaviours += rng.choices((fail_for_good, take_time), k=len(self.behaviours))
-        # The checks cannot tell a repair's runs from those of a backfill beside it.
+        # These checks cannot tell a repair's runs from a backfill's. product_sim/rules plays both.
         others = (*backfills.ACTIONS, backfills.repair)
         self.actions = [each for each in self.actions if each not in others]
         verbs = rng.sample((repair_job, repair_namespace, repair_run, dismiss_run, dismiss_part), 3)

@@ -44,6 +44,6 @@ class Repairing:
         self.jobs = sorted({*self.jobs, *site.JOBS[:2]}, key=site.JOBS.index)
         self.periods = (2, 3, 4)
         self.behaviours += [fail_for_good] * len(self.behaviours) * rng.choice((2, 10))
-        # The checks cannot tell a repair's runs from those of a backfill beside it.
+        # These checks cannot tell a repair's runs from a backfill's. product_sim/rules plays both.
         self.actions = [each for each in self.actions if each not in backfills.ACTIONS]
         self.actions += [keep_repairing, backfills.repair] * rng.choice((2, 4))

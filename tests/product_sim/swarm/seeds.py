@@ -13,6 +13,7 @@ from tests.product_sim import actions, checks, definitions, simulation, site, sn
 from tests.product_sim.actions import backfills, jobs, notifications, runs, timers, updates
 from tests.product_sim.crowds import simulation as crowds
 from tests.product_sim.keys import simulation as keys
+from tests.product_sim.rules import simulation as rules
 from tests.product_sim.sharded import busy, cluster
 from tests.product_sim.swarm import actions as contention
 from tests.product_sim.swarm import (
@@ -91,7 +92,10 @@ def play(seed, *, verbose=False):
     One in 64, instead of a usual history of undone work, has sizes around the bounds of the list.
     One in 64 moves a daily job between hours and zones.
     One in 64 deploys during a pause, while runs have checkpoints.
+    One in 64 is a history of the five rules.
     """
+    if seed % 64 == 60:
+        return rules.play(seed // 64, verbose=verbose)
     if seed % 64 == 46:
         return rollbacks.play(seed, verbose=verbose)
     if seed % 64 == 30:
