@@ -231,7 +231,9 @@ async def offboard(site, options):
 
 
 @pytest.mark.parametrize("options", ["", "--keep-jobs"])
-async def test_the_next_team_sees_and_runs_nothing_of_the_earlier_one(site, options):
+async def test_the_next_team_sees_and_runs_nothing_of_the_earlier_one(site, options, monkeypatch):
+    # As in the previous release, `keep_runs` then gives `mail` a count of dropped runs too.
+    monkeypatch.setattr("tocsin_node.core.schemas.RETAINS_LISTED_WORK", 99)
     async with contextlib.AsyncExitStack() as stack:
         old = await Team(site, "red").start(stack)
         old.failing = {("bill", 1, "globex"), ("bill", 2, "acme")}
