@@ -1,5 +1,7 @@
 """Neither `backfill --again` nor a trigger runs a part that was dismissed for its day or time."""
 
+import re
+
 import pytest
 
 from tests.support.bounds import lowered
@@ -16,6 +18,7 @@ OTHERS = ["acme", "initech"]
 
 class DatedNights(Nights):
     async def work(self, ctx: Context, **params):
+        self.last_params = params
         await super().work(ctx)
 
 
@@ -64,6 +67,16 @@ async def test_again_leaves_out_the_part_of_that_night_alone(nights, listed, kee
         "report 02T01",
     ]
     assert await nights.listed() == []
+
+
+@pytest.mark.parametrize(("default", "day"), [("today", "2027-01-01"), ("yesterday", "2026-12-31")])
+@pytest.mark.parametrize("keep_runs", [1, 100])
+async def test_the_advice_runs_the_part_for_its_own_day(nights, keep_runs, default, day):
+    params = {"day": {"type": "date", "default": default}}
+    await with_globex_dismissed(nights, keep_runs=keep_runs, params=params)
+    advice = re.search(r"tocsin (job trigger .*)", nights.tocsin(f"{AGAIN} --dry-run"))
+    assert (await parts_run_by(nights, advice[1]))[0] == ["globex"]
+    assert nights.last_params == {"day": day}
 
 
 @pytest.mark.parametrize("keep_runs", [1, 100])

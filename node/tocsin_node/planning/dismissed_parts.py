@@ -84,6 +84,11 @@ class DismissedParts:
             return found | self._by_day_of_trigger.get(day, {})
         return found
 
+    def dates_at(self, time_ms: int, upstream_job: str = "") -> dict[str, str]:
+        """The date parameters that make a trigger do the work of a scheduled time."""
+        day = self._day_at(_Time(time_ms, upstream_job))
+        return dict(day.dates) if day else {}
+
     def _by_run(self) -> dict[str, Parts]:
         """An earlier team's dismissals do not count."""
         found: dict[str, Parts] = defaultdict(dict)
