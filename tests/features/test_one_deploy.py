@@ -215,6 +215,24 @@ def test_an_edited_crontab_line_is_neither_a_rename_nor_a_job_that_stops(team, e
     assert tidy in warning
 
 
+def test_an_edited_crontab_line_stays_paused_until_it_is_resumed(team):
+    team.crontab({"load": HOURLY}, dry_run=False)
+    team.client.pause_job(team.name_of("load"))
+    team.crontab({"load --all": HOURLY}, dry_run=False)
+    jobs = {"load --fixed": HOURLY, "tidy": DAILY}
+    deployed = team.crontab(jobs, dry_run=False)
+    fixed = team.name_of("fixed")
+    assert f"tocsin job resume {fixed}" in deployed.output
+    assert "no changes" in team.crontab(jobs, dry_run=False).output
+    running = [job.name for job in team.client.list_jobs() if not job.paused]
+    assert running == [team.name_of("tidy")]
+    team.client.resume_job(fixed)
+    team.crontab(jobs, dry_run=False)
+    assert not team.client.get_job(fixed).paused
+    team.crontab({"load --faster": HOURLY, "tidy": DAILY}, dry_run=False)
+    assert not team.client.get_job(team.name_of("faster")).paused
+
+
 def test_a_partial_import_keeps_the_job_of_a_line_whose_edit_the_cluster_refuses(team):
     Way(team, "crontab", dry_run=False).prepare(load=HOURLY)
     before = team.stored()

@@ -349,15 +349,17 @@ def _plan_deploy(
     """Sets the action of each step. Returns the plan, and the jobs whose lines are gone."""
     stored = _imported(client, scopes, options["namespace"])
     _keep_names(client, steps, _file_labels(stored), options["namespace"])
+    defined = {step.job.name for step in steps}
+    gone = [job for name, job in stored.items() if name not in defined and _is_own(job)]
+    pause_notes = _inherit_pauses(steps, stored, gone)
     documents = [_document(step) for step in steps]
     documents = with_queues_kept(client, documents, team_jobs(client, documents))
     # An import keeps what cron did, even if that is a known mistake.
     answers = validate_all(
         client, documents, lambda count: None, refused=(InvalidArgument,), refuse_mistakes=False
     )
-    defined = {document.name for document in documents}
-    gone = [job for name, job in stored.items() if name not in defined and _is_own(job)]
     plan = deploy.plan_jobs(client, _source(gone), documents, answers)
+    plan.warnings += pause_notes
     for step, document, result in zip(steps, documents, plan.results, strict=True):
         step.job = document.job
         step.action = _action(result)
@@ -370,6 +372,32 @@ def _plan_deploy(
     if plan.is_accepted or options["partial"]:
         deploy.plan_leftovers(plan, gone)
     return plan, [job.name for job in gone]
+
+
+def _inherit_pauses(
+    steps: Sequence[_Step], stored: Mapping[str, Job], gone: Sequence[Job]
+) -> list[str]:
+    """Makes the job of an edited line start paused if its earlier job is. Returns the warnings.
+
+    An edit must not restart work that someone has stopped. A prune keeps a paused job, so a
+    running one is the later version of its line, and is paired first.
+    """
+    new_steps: dict[str, _Step] = {}
+    for step in steps:
+        if (own := stored.get(step.job.name)) is None:
+            new_steps[step.job.name] = step
+        else:  # The setting stays in the definition, and dropping it would be an edit.
+            step.job = replace(step.job, start_paused=own.start_paused)
+    running_first = sorted(gone, key=lambda job: job.paused)
+    warnings = []
+    for new, old in edited([step.job for step in new_steps.values()], running_first):
+        if old.paused and not is_retired(old, *DEPLOYS):
+            new_steps[new.name].job = replace(new, start_paused=True)
+            warnings.append(
+                f"{new.name} starts paused, because it replaces the paused job {old.name}; "
+                f"to start it, run: tocsin job resume {new.name}"
+            )
+    return warnings
 
 
 def _is_own(job: Job) -> bool:
@@ -613,7 +641,7 @@ def _finish(
     if gone and not refused and not options["prune"]:
         _output.note(
             f"warning: no longer in the file but still a job: {' '.join(gone)}; --prune deletes"
-            " such jobs"
+            " such jobs, unless a person has paused them"
         )
     if any(step.action in ("create", "unknown") for step in steps):
         for difference in DIFFERENCES_FROM_CRON:
