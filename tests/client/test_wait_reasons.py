@@ -48,3 +48,20 @@ async def test_a_wait_for_a_timer_is_quiet(team, caplog):
     with pytest.raises(WaitTimeout):
         await run.wait(timeout=0.1)
     assert reasons(caplog) == []
+
+
+@pytest.mark.parametrize("ignore_pause", [False, True])
+async def test_a_pause_is_a_reason_only_for_the_runs_that_it_holds(team, caplog, ignore_pause):
+    await team.create("mail")
+    team.failing.add("mail")
+    run = await team.client.trigger("mail")
+    await team.cluster.advance(1)
+    await team.client.pause_job("mail")
+    await team.client.trigger("mail")
+    if ignore_pause:
+        run = await team.client.trigger("mail", ignore_pause=True)
+    await team.cluster.advance(1)
+    run = await team.client.get_run(run.name)
+    assert run.state == "RETRY_WAIT"
+    await _wait_reasons._check(team.client, run, _wait_reasons._Reporter())
+    assert any("tocsin job resume" in each for each in reasons(caplog)) is not ignore_pause

@@ -13,12 +13,15 @@ from tocsin.types import Job, Run, RunState
 
 FIRST_CHECK_S = 3.0
 CHECK_EVERY_S = 15.0
+_PAUSES = "held", "auto_paused"  # causes of a job's problems
 
 log = logging.getLogger("tocsin.client")
 
 
 class Source(Protocol):
     async def get_job(self, name: str) -> Job: ...
+
+    async def get_run(self, name: str) -> Run: ...
 
 
 @dataclass
@@ -49,12 +52,29 @@ def _may_be_blocked(run: Run) -> bool:
     return run.state is not RunState.LEASED or run.children is not None
 
 
+async def _passes_pause(source: Source, run: Run) -> bool:
+    """Whether a run has started and is not held, as with `ignore_pause`.
+
+    Advice to resume its job would release all the other runs. A run that has not started may
+    wait behind a held one, so the pause is still its reason.
+    """
+    if run.state is RunState.PENDING:
+        return False
+    current = await source.get_run(run.name)
+    return not current.state_reason.startswith("held:")
+
+
 async def _check(source: Source, run: Run, reporter: _Reporter) -> None:
     try:
         job = await source.get_job(run.job)
+        ignored = _PAUSES if job.held and await _passes_pause(source, run) else ()
     except ApiError:
         return  # The wait does not depend on this.
-    problems = {(each.cause, each.subject): each for each in job.problems if each.run_count}
+    problems = {
+        (each.cause, each.subject): each
+        for each in job.problems
+        if each.run_count and each.cause not in ignored
+    }
     for key, problem in problems.items():
         if key not in reporter.logged:
             log.warning(
