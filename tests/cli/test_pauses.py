@@ -212,3 +212,10 @@ async def test_explaining_a_job_without_a_schedule_points_to_its_newest_run(team
 
 async def test_a_duration_for_a_time_gets_the_right_spelling(team):
     assert "+2h" in team.tocsin("job pause --schedule-only fetch --until 2h", exit_code=2).stderr
+
+
+async def test_a_date_that_ends_a_pause_needs_a_zone(team):
+    await team.create("fetch")
+    assert "a zone's name" in team.tocsin("job pause fetch --until 2027-01-08", exit_code=2).stderr
+    paused = team.tocsin("job pause fetch --until '2027-01-08 Europe/Berlin'")
+    assert "until 2027-01-07 23:00:00Z" in paused.stdout

@@ -134,6 +134,19 @@ async def test_a_time_or_a_zone_keeps_its_meaning(billing, period, day):
     assert billing.started == [("berlin", day)]
 
 
+@pytest.mark.parametrize(
+    ("name", "options", "first"),
+    [
+        ("berlin", "", "2027-07-09T23:00:00Z"),
+        ("honolulu", "", "2027-07-11T09:00:00Z"),
+        ("berlin", "--tz UTC", "2027-07-10T23:00:00Z"),
+    ],
+)
+async def test_a_preview_begins_with_the_jobs_own_day(billing, name, options, first):
+    result = billing.tocsin(f"job preview {name} --after 2027-07-10 {options} -n 1 -o name")
+    assert result.stdout.split() == [first]
+
+
 async def test_an_audit_and_the_grid_use_each_jobs_days(billing):
     audit = billing.tocsin(f"job audit default/ {FIFTH}").stdout
     assert "2027-07-04 22:00:00Z" in audit

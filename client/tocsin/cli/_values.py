@@ -53,7 +53,10 @@ def usage_errors() -> Iterator[None]:
 
 
 def _pause_end(text: str) -> datetime:
-    return resolve_time(parse_time(text), None, option="--until")
+    end = parse_time(text)
+    if isinstance(end, datetime) and end.tzinfo is None:
+        raise SpecError("a date needs a time zone: end it in Z, an offset or a zone's name")
+    return resolve_time(end, None, option="--until")
 
 
 until_option = click.option(

@@ -12,7 +12,7 @@ from tocsin._specs.job_fields import (
     SCHEDULE_FIELDS,
 )
 from tocsin._specs.times import in_zone, shown_instant
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _periods
 from tocsin.cli._bridge import preview_offline
 from tocsin.cli._json import as_json
 from tocsin.cli._needs_node import has_node, need_node
@@ -43,7 +43,8 @@ from tocsin.types import (
     "--after",
     type=INSTANT,
     metavar="TIME",
-    help="Show occurrences after this time; a date means midnight.  [default: now]",
+    help="Show occurrences after this time; a date means midnight in the job's zone.  "
+    "[default: now]",
 )
 @click.option(
     "-n",
@@ -74,6 +75,9 @@ def preview(
     given = dict(options)
     zone = given["tz"]
     if after is not None:
+        if name and not (zone or after.tzinfo or options["offline"]):
+            with settings.client() as client:
+                zone = next(iter(_periods.zones_of(client, name).values()), None)
         # --tz may apply only to --after.
         after = in_zone(after, zone or "UTC", option="--after")
         if name or not (given["cron"] or given["every_local"] or _has_local_time(given)):
