@@ -13,6 +13,8 @@ WITHDRAWN_KEYS |= {"listingWarning", "listingWarningRun", "stalls"}
 WITHDRAWN_KEYS |= {"unrepairedCount", "firstUnrepairedTime", "lastUnrepairedTime"}
 WITHDRAWN_KEYS |= {"failedRunCount", "firstFailedRunTime", "failedRunsOutdated"}
 WITHDRAWN_KEYS |= {"droppedRunCount", "lastDroppedRunTime"}
+# The reasons of inferred settings that have other words now.
+REWORDED = {"it sets overlap: in_order": "its runs go in order"}
 # An export names each of these wherever an apply would otherwise choose a newer default.
 EARLIER_DEFAULTS = {
     "shell": "/bin/sh",
@@ -54,7 +56,7 @@ def _still_printed(old):
     if isinstance(old, list):
         return list(map(_still_printed, old))
     if not isinstance(old, dict):
-        return old
+        return REWORDED.get(old, old)
     dropped = set(WITHDRAWN_KEYS)
     if old.get("minParts") == 0 and old.get("parts", {}).get("names") != ["_list"]:
         dropped.add("minParts")  # It is now unset unless the job lists its parts.

@@ -181,6 +181,7 @@ async def test_following_the_list_does_the_undone_work_once(cluster, shop):
     await shop.assert_calls("paused 2", "paused 3")
     await shop.client.resume_job("pay/held")
     await shop.assert_calls("held 3", "held timer", "event UNBLOCKED pay/held")
+    await shop.repair("held", calls=["held 2"])  # The merged run has read only its own night.
     await shop.client.resume_job("pay/bulk")
     events = ["event RECOVERED pay/bulk", "event UNBLOCKED pay/bulk"]
     await shop.assert_calls(*["bulk"] * BULK_COUNT, *events)
