@@ -13,13 +13,14 @@ from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
 
-from tocsin_node.core import command as commands
 from tocsin_node.core.model import Job
 from tocsin_node.core.model.periods import span
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import TIMES_MAX, Entry, Kind
 
+# Below this schema the leader may be of release 0.10.0, which reads only the first time of a row.
+RANGES_SCHEMA = 14
 _REASON = "a definition that was rolled back lacked this time"
 
 
@@ -55,8 +56,7 @@ def rows(state: State, job: Job, times: Iterable[Time]) -> Iterator[Entry | None
 
 
 def _ranges(state: State, job: Job, times: Iterable[Time]) -> Iterator[Entry | None]:
-    # A leader of the previous release reads only the first time of such a row.
-    size_max = TIMES_MAX - 1 if state.schema >= commands.SCHEMA else 1
+    size_max = TIMES_MAX - 1 if state.schema >= RANGES_SCHEMA else 1
     stretch: list[Time] = []
     for each in times:
         if stretch and (each.begins_range or len(stretch) == size_max):

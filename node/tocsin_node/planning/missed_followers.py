@@ -25,7 +25,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tocsin_node.core import command as commands
 from tocsin_node.core import dates
 from tocsin_node.core.model import Awaited, Cause, Job, JobSpec, Period, Run, RunState, utc_name
 from tocsin_node.core.rules.auth import offboarding
@@ -44,6 +43,7 @@ from tocsin_node.planning.gaps import Gap
 from tocsin_node.planning.surplus import Surplus, Version
 
 FOUND_MAX = 2_000  # runs of one upstream job; beyond that, their count is a lower bound
+GAP_ROWS_SCHEMA = 14  # below it, neither an edit nor a deletion can carry what these rows need
 LATE_MAX = 100  # the successes that the record of a deleted job keeps
 
 
@@ -71,7 +71,7 @@ class _Rows:
             cause=Cause.AFTER,
             split=split_of(spec),
             is_missed_follower=True,
-            has_own_series=state.schema >= commands.SCHEMA,
+            has_own_series=state.schema >= GAP_ROWS_SCHEMA,
         )
         self._needs_times = needs_times
         self._listed = undone.entries(state, job)
@@ -214,7 +214,7 @@ def of_return(
 
 def late_successes(state: State, job: Job) -> tuple[LateSuccess, ...]:
     """The newest times that a retired job has done since, for the record of its deletion."""
-    if state.schema < commands.SCHEMA or not holds.is_retired(state, job.name):
+    if state.schema < GAP_ROWS_SCHEMA or not holds.is_retired(state, job.name):
         return ()
     found = [
         LateSuccess(run.origin.period, run.end_time_ms)
@@ -232,7 +232,7 @@ def of_edit(state: State, job: Job, spec: JobSpec) -> Edit:
     """For a definition that is about to replace a job's. A retired job's return lists its gap."""
     if spec.after == job.template.after or holds.is_retired(state, job.name):
         return Edit()
-    if state.schema < commands.SCHEMA:
+    if state.schema < GAP_ROWS_SCHEMA:
         return Edit()
     rows = _rows_of_edit(state, job, spec, Kind.GAP)
     for upstream in _upstream_jobs(state, job.template):
@@ -252,7 +252,7 @@ def of_edit(state: State, job: Job, spec: JobSpec) -> Edit:
 
 def of_rollback(state: State, job: Job, spec: JobSpec, judge: Surplus) -> tuple[Entry, ...]:
     """During an upgrade, an edit cannot add rows yet, so `job reconcile` adds those of a lapse."""
-    if state.schema >= commands.SCHEMA or not spec.after:
+    if state.schema >= GAP_ROWS_SCHEMA or not spec.after:
         return ()
     rows = _rows_of_edit(state, job, spec, Kind.SKIPPED)
     bad = judge.rolled_back(attrgetter("after"))
