@@ -107,6 +107,84 @@ async def test_the_steps_of_the_guide_do_each_day_and_timer_once(team):
     assert {"pay/charge", "pay/nudge"}.isdisjoint(job.name for job in team.client().list_jobs())
 
 
+WITH_BOTH_SCHEDULED = edited(
+    WITH_BOTH, "@worker.job(parts=customers", '@worker.job(cron="0 1 * * *", parts=customers'
+)
+
+
+async def roll_back_without_a_failure(team):
+    """`charge` has done its two nights, so the rollback deletes it."""
+    await team.cluster.advance("1h")  # Jobs from the same minutes would count as the same deploy.
+    await team.deploy(RENAMED, (f"tocsin {SYNC} --force", None))
+    await team.cluster.advance("2027-01-03T12:00:00Z")
+    tocsin(team, "namespace pause pay")
+    await team.deploy(GOOD, (f"tocsin {SYNC}", None))
+
+
+@pytest.mark.parametrize("go_back", [roll_back, roll_back_without_a_failure])
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_the_other_name_cannot_return_with_its_schedule(team, go_back, is_paused):
+    await go_back(team)
+    if not is_paused:
+        tocsin(team, "namespace resume pay")
+    with pytest.raises(SyncError, match=r"pay/charge returns with the schedule of pay/bill.*twice"):
+        sync(team, WITH_BOTH_SCHEDULED)
+    if is_paused:
+        tocsin(team, "namespace resume pay")
+    await team.cluster.advance("2027-01-05T12:00:00Z")
+    assert team.shop.charges["2027-01-05/acme"] == 1
+
+
+async def test_the_other_name_returns_with_its_schedule_if_forced(team):
+    await roll_back(team)
+    await team.deploy(WITH_BOTH_SCHEDULED, (f"tocsin {SYNC} --force", None))
+    assert not team.client().get_job("pay/charge").retired
+
+
+async def test_the_other_name_can_replace_the_first_again(team):
+    await roll_back(team)
+    await team.deploy(RENAMED, (f"tocsin {SYNC}", None))
+    assert not team.client().get_job("pay/charge").retired
+
+
+async def test_the_advice_for_the_gap_follows_the_work_of_the_other_name(team):
+    await team.cluster.advance("1h")
+    await roll_back(team)
+    tocsin(team, "namespace resume pay")
+    await team.deploy(WITH_BOTH, (f"tocsin {SYNC}", None))
+    (gap,) = team.client().list_undone("pay/bill")
+    assert "first finish the work of pay/charge" in gap.fix
+    await team.cluster.advance("1h")
+    await team.follow(("tocsin job repair charge --yes", None))
+    (gap,) = team.client().list_undone("pay/bill")
+    assert "Nothing is left to finish there" in gap.fix
+
+
+async def test_a_rename_without_a_failure_needs_only_the_dismissal(team):
+    await roll_back_without_a_failure(team)
+    tocsin(team, "namespace resume pay")
+    (gap,) = team.client().list_undone("pay")
+    assert "Nothing is left to finish there" in gap.fix
+    assert "define that job again" not in gap.fix
+    tocsin(team, "job dismiss bill --from 2027-01-02 --through 2027-01-03")
+    await team.cluster.advance("1d")
+    team.assert_billed_once(range(2, 5))
+
+
+async def test_the_reports_can_be_sent_after_the_other_name_is_gone(team):
+    await roll_back(team)
+    tocsin(team, "namespace resume pay")
+    await team.deploy(WITH_BOTH, (f"tocsin {SYNC}", None))
+    await team.cluster.advance("1h")
+    await team.follow(("tocsin job repair charge --yes", None))
+    tocsin(team, "job dismiss bill")
+    await team.deploy(GOOD, (f"tocsin {SYNC}", None))
+    await team.cluster.advance("2027-01-06T12:00:00Z")
+    assert "pay/charge" not in {job.name for job in team.client().list_jobs()}
+    await team.follow(("tocsin job repair report --gap", None))
+    team.assert_billed_once(range(2, 7))
+
+
 async def test_the_list_shows_what_is_left_and_how_to_finish_it(team):
     assert "reconcile" not in await roll_back(team)
     tocsin(team, "job reconcile pay/ --yes")

@@ -2,6 +2,7 @@
 
 Without a prune, a deploy removes nothing. A job that was only renamed in its file would then do
 its work twice at each time, under two sets of idempotency keys, and no run would fail to show it.
+The same happens if a rename is rolled back, and the other name then returns with its schedule.
 """
 
 from collections import defaultdict
@@ -40,6 +41,22 @@ def problem(found: Sequence[Double]) -> str:
     return (
         f"{new.name} is new, but has the schedule, queue and work of {stored.name}, which stays; "
         f"that work would run twice{more}"
+    )
+
+
+def has_same_times(job: Job, other: Job) -> bool:
+    return starts_by_itself(job) and all(
+        getattr(job, name) == getattr(other, name) for name in _STARTS
+    )
+
+
+def return_problem(returning: Job, replaced: Job) -> str:
+    """The refusal for a job that returns beside the job whose gap it may have filled."""
+    key = "`after`" if returning.after else "schedule"
+    return (
+        f"{returning.name} returns with the {key} of {replaced.name}, which it once replaced; if "
+        f"that was a rename, the work would run twice from now on. To finish its work, define it "
+        f"with no {key}. If you need both jobs, pass --force (in Python, force=True)"
     )
 
 

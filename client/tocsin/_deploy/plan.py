@@ -10,6 +10,7 @@ A source takes these steps:
     plan = plan_jobs(client, source, documents, answers)
     plan_removals(client, plan, gone)                       if it prunes
     plan_leftovers(plan, stored)                            unless it is forced
+    plan_returns(client, plan)                              likewise, and not for a crontab
     ...                                                     stop unless `plan.is_accepted`
     outcome = predict(plan)                                 in a dry run, and otherwise
     outcome = finish(client, plan, store(plan))             (both are in outcome.py)
@@ -29,7 +30,13 @@ from dataclasses import dataclass, field, replace
 
 from tocsin._deploy import mistakes, removals
 from tocsin._deploy.batches import result_of
-from tocsin._deploy.doubles import Double, with_same_work
+from tocsin._deploy.doubles import (
+    Double,
+    has_same_times,
+    return_problem,
+    starts_by_itself,
+    with_same_work,
+)
 from tocsin._deploy.outlook import Outlooks
 from tocsin._deploy.owners import DEPLOYS, is_paused_by_a_person, is_retired, kept_line
 from tocsin._deploy.rollbacks import Rollbacks
@@ -40,7 +47,7 @@ from tocsin._deploy.workers import missing_workers
 from tocsin._losses import Losses
 from tocsin._owner_labels import APP_LABEL
 from tocsin._specs import losses
-from tocsin._specs.job_diff import Change, change_of
+from tocsin._specs.job_diff import Change, change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, namespace_of
 from tocsin.errors import ApiError, NotFound
 from tocsin.types import Applied, Job, JobResult, PauseCause
@@ -303,7 +310,7 @@ def _check_renames(plan: Plan) -> None:
             plan.refusals.append(". ".join(sentences))
 
 
-# -- the jobs that it neither defines nor removes
+# -- the jobs that would repeat another's work
 
 
 def plan_leftovers(plan: Plan, stored: Iterable[Job]) -> None:
@@ -322,6 +329,42 @@ def plan_leftovers(plan: Plan, stored: Iterable[Job]) -> None:
     created = [answer.job for answer in plan.answers.values() if answer.created]
     if found := list(plan.source.doubles(created, staying)):
         plan.refusals.append(plan.source.doubled(found))
+
+
+def plan_returns(client: Client, plan: Plan) -> None:
+    """Refuses a job that returns with the times of the job that it had replaced.
+
+    A renamed function has another handler, so the definitions do not show that two jobs do the same
+    work. The gap does: it names the jobs that were created when its own job was removed.
+    """
+    names = {*plan.returning, *(name for name, each in plan.answers.items() if each.returned)}
+    jobs = (plan.answers[name].job for name in names)
+    returning = {job.name: job for job in jobs if starts_by_itself(job)}
+    obsolete = {job.name for job in plan.obsolete}
+    for name, replaced in sorted(_stand_ins(client, returning)):
+        if replaced in obsolete:
+            continue
+        if (job := _once_deployed(client, plan, replaced)) and has_same_times(returning[name], job):
+            plan.refusals.append(return_problem(returning[name], job))
+
+
+def _stand_ins(client: Client, names: Collection[str]) -> set[tuple[str, str]]:
+    """Pairs each of these jobs with every job that has a listed gap which it may have filled."""
+    return {
+        (name, row.job)
+        for namespace in set(map(namespace_of, names))
+        for row in client.list_undone(f"{namespace}/")
+        for name in row.created_jobs
+        if name in names
+    }
+
+
+def _once_deployed(client: Client, plan: Plan, name: str) -> Job | None:
+    """The definition that a job will have after the deploy; None if it will not run."""
+    if name in plan.answers:
+        return plan.answers[name].job
+    job = stored_job(client, name)
+    return job if job is not None and _may_run_again(job) else None
 
 
 def _may_run_again(job: Job) -> bool:

@@ -23,6 +23,7 @@ from tocsin._deploy.plan import (
     plan_jobs,
     plan_leftovers,
     plan_removals,
+    plan_returns,
 )
 from tocsin._deploy.renames import dev_rename_advice, rename_hints
 from tocsin._deploy.team import duplicates, in_own_namespace, with_queues_kept
@@ -122,6 +123,8 @@ def _plan(client: Client, code: Code, *, prune: bool, allow_empty: bool, force: 
         plan_removals(client, plan, gone, allow_empty=allow_empty, force=force)
     if not force:
         plan_leftovers(plan, owned.values())
+    if not (force or code.is_for_dev):
+        plan_returns(client, plan)
     _check_owners(client, plan, code.app, owned)
     _check_aliases(plan, code, owned)
     _check_waiting_runs(client, plan, code, owned, force=force or code.is_for_dev)

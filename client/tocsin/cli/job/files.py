@@ -11,7 +11,7 @@ import click
 
 from tocsin._deploy.batches import CHUNK, refusals, store_all
 from tocsin._deploy.outcome import Outcome, finish, predict
-from tocsin._deploy.plan import Plan, document_errors, plan_leftovers, plan_removals
+from tocsin._deploy.plan import Plan, document_errors, plan_leftovers, plan_removals, plan_returns
 from tocsin._deploy.team import duplicates, in_own_namespace, is_bare, team_jobs, with_queues_kept
 from tocsin._deploy.upstream import resolved
 from tocsin._input.files import source_name
@@ -154,6 +154,7 @@ def apply(
             plan_removals(client, plan, gone, allow_empty=allow_empty, force=force)
         if plan.is_accepted and not force:
             plan_leftovers(plan, _deploying.neighbours(client, plan))
+            plan_returns(client, plan)
         _deploying.review(client, plan)
         if fail_on_warning and plan.is_accepted:
             warn(predict(client, plan).warnings)
@@ -280,6 +281,7 @@ def diff(
             plan_removals(client, plan, gone, allow_empty=allow_empty, force=force)
         if plan.is_accepted and not force:
             plan_leftovers(plan, _deploying.neighbours(client, plan))
+            plan_returns(client, plan)
         _deploying.review(client, plan)
         _deploying.require_valid(plan)
         outcome = predict(client, plan)
