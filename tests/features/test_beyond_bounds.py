@@ -49,7 +49,7 @@ async def test_a_trigger_passes_any_number_of_held_retries(
     if not do_runs_follow:
         request.getfixturevalue("runs_keep_definitions")
     await cluster.client.apply_job("send", handler="send", overlap=overlap, args={"fixed": True})
-    await cluster.client.trigger("send")
+    await cluster.client.trigger("send", ignore_pause=True)
     await cluster.advance(5)
     assert attempts == [1]
 
@@ -65,7 +65,7 @@ async def test_a_new_leader_finds_a_trigger_behind_held_retries(cluster, attempt
     await cluster.client.apply_job("send", handler="send", overlap="skip", args={"fixed": True})
     with monkeypatch.context() as patch:
         patch.setattr(HeldRetries, "_make_way", mock.AsyncMock())
-        await cluster.client.trigger("send")
+        await cluster.client.trigger("send", ignore_pause=True)
         await cluster.advance(5)
         assert attempts == []
     await cluster.kill_leader()
@@ -75,7 +75,7 @@ async def test_a_new_leader_finds_a_trigger_behind_held_retries(cluster, attempt
 
 async def test_held_retries_that_block_nothing_keep_their_state(cluster, attempts):
     await cluster.client.apply_job("send", handler="send", overlap="allow", args={"fixed": True})
-    await cluster.client.trigger("send")
+    await cluster.client.trigger("send", ignore_pause=True)
     await cluster.advance(5)
     states = Counter(run.state for run in await cluster.runs("send"))
     assert states == {RunState.RETRY_WAIT: RETRY_COUNT, RunState.SUCCEEDED: 1}
