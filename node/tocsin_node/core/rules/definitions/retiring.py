@@ -50,7 +50,7 @@ def needless_runs(state: State, job: Job) -> list[Run]:
     if job.finished or not 0 < len(waiting) + len(active) <= DROPPED_MAX:
         return []
     # A retired job has dropped them. It may look latest-only now only because its followers went.
-    if holds.is_retired(state, job.name) or not undone.is_latest_only(state, job):
+    if holds.is_retired(state, job.name) or not undone.makes_up_later(state, job):
         return []
     runs = (state.runs[name] for name in sorted({*waiting, *active}))
     return [run for run in runs if run.name in state.waiting and is_routine(run)]

@@ -77,7 +77,7 @@ def enter(state: State, run: Run, kind: Kind, reason: str = "") -> None:
     if reason:
         entry = replace(entry, reason=reason)
     if not run.origin.is_triggered:
-        entry = replace(entry, latest_only=undone.is_latest_only(state, state.jobs[run.job]))
+        entry = replace(entry, latest_only=undone.makes_up_later(state, state.jobs[run.job]))
     settle(state, run)
     undone.add(state, run.job, entry)
 

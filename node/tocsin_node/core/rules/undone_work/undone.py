@@ -110,6 +110,18 @@ def is_latest_only(state: State, job: Job) -> bool:
     return not (_wants_each_time(job) or unrepaired.is_in_pipeline(state, job, own_namespace=True))
 
 
+def makes_up_later(state: State, job: Job) -> bool:
+    """Whether a later time can make up for a run of the job that is not done.
+
+    A job without a schedule is latest-only by default, but its runs may be from when it had one.
+    """
+    spec = job.template
+    has_later_times = spec.written_schedules or spec.after or spec.fixed_delay_ms
+    if state.schema >= schemas.OWES_UNSCHEDULED_TIMES and not has_later_times:
+        return bool(spec.latest_only)
+    return is_latest_only(state, job)
+
+
 def _wants_each_time(job: Job) -> bool:
     """Unlike `needs_every_time`, it counts any policy that runs all times."""
     spec = job.template

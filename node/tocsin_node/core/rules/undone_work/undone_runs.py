@@ -177,7 +177,7 @@ def _time_ended(state: State, run: Run, *, by_policy: bool) -> None:
     """For a time that is not on the list yet."""
     job = state.jobs[run.job]
     is_stuck = run.stage.disposal is Disposal.LIST
-    if undone.is_latest_only(state, job):
+    if undone.makes_up_later(state, job):
         if (is_stuck or run.state is RunState.FAILED) and not _has_later_success(state, run):
             run_entries.enter(state, run, _KINDS[run.state])
     elif is_stuck or not by_policy:
