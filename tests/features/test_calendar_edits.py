@@ -109,6 +109,16 @@ async def test_moved_times_follow_an_edit_of_their_calendar(site, end_hour, is_d
     assert not any(audit.faults for audit in await site.client.audit_jobs())
 
 
+async def test_moved_times_start_once_their_job_loses_its_calendar(site):
+    await site.client.apply_calendar(closed((1, 13)))
+    await site.job(exclusions=["closed"], on_excluded="next")
+    await site.serve()
+    await site.cluster.advance(3 * HOUR)
+    await site.job()
+    await site.cluster.advance(60)
+    assert sorted(site.hours()) == [1, 2, 3]
+
+
 async def test_the_past_times_of_a_new_job_with_a_calendar_stay_separate(site):
     await site.client.apply_calendar(closed())
     times = [At(START - timedelta(hours=hours)) for hours in (2, 1)]
