@@ -141,29 +141,27 @@ def trigger(sim, job):
         key = "" if job.spec.cron else rng.choice(("", "a", "b"))
         delay = rng.choice((None, timedelta(minutes=7))) if key else None
         send = partial(sim.terminals[job.spec.team].client.trigger, name, key=key or None)
-        again = _needs_again(sim, job)
-        if again:
-            with pytest.raises(FailedPrecondition, match="tocsin job repair"):
+        if remedy := _advised_instead(sim, job):
+            with pytest.raises(FailedPrecondition, match=remedy):
                 send(delay=delay)
         # Releases before the list refused no trigger.
-        again = again or not sim.model.is_upgraded
-        try:
-            run = send(delay=delay, again=again)
-        except FailedPrecondition as error:
-            # The times that wait for a resume would repeat the trigger's parts too.
-            if not (job.is_paused and job.spec.parts and "tocsin job resume" in str(error)):
-                raise
-            run = send(delay=delay, again=True)
+        run = send(delay=delay, again=bool(remedy) or not sim.model.is_upgraded)
         sim.model.triggered(name, run.name, key)
         sim.review()
 
 
-def _needs_again(sim, job):
-    """undone.md, "Triggers of a job with undone times". The review has judged these rows."""
+def _advised_instead(sim, job):
+    """problems.md, "Triggers of a job with undone times". The review has judged these rows."""
     if not (job.spec.parts and sim.model.is_upgraded) or sim.model.is_latest_only(job):
-        return False
+        return ""
     rows = sim.terminals[job.spec.team].client.list_undone(job.spec.name)
-    return any(not row.quiet and "/manual-" not in row.run for row in rows)
+    if any(not row.quiet and "/manual-" not in row.run for row in rows):
+        return "tocsin job repair"
+    if not job.is_paused:
+        return ""
+    has_come_due = sim.model.schedule.between(job.decided_until, sim.now())
+    is_waiting = any(work.is_due for work in job.work.values())
+    return "tocsin job resume" if has_come_due or is_waiting else ""
 
 
 def cancel_key(sim, job):
