@@ -108,6 +108,7 @@ def _trigger(sim, job, given, as_params=(), *, key="", hours=None, ignores_pause
 def edit_input(sim, rng):
     """Changes an argument, or whether and how `currency` is a parameter, while timers wait."""
     set_timers(sim, rng)
+    sim.rest()
     name, values = rng.choice((("url", "abc"), ("currency", ("", "EUR", "CHF"))))
     others = [value for value in values if value != getattr(sim.release, name)]
     _edit(sim, rng, **{name: rng.choice(others)})

@@ -45,6 +45,7 @@ class Work:
         key: the key of a timer.
         line: the key under `in_order`.
         gives_params: its trigger set a parameter, which the job must then have.
+        may_lack_result: the upstream job may have forgotten the success that it follows.
         is_refused: the function cannot take its arguments.
     """
 
@@ -57,6 +58,7 @@ class Work:
     line: str = ""
     is_for_now: bool = False
     is_refused: bool = False
+    may_lack_result: bool = False
     gives_params: bool = False
     ignores_pause: bool = False
     state: State = State.OWED
@@ -145,6 +147,8 @@ class Model:
     # What people do
 
     def deployed(self, release):
+        if BILL not in release.jobs():
+            self.results_forgotten()
         self.release = release
         self._definitions |= release.jobs()
         self._schedules.add((release.hour, release.zone))
@@ -154,6 +158,11 @@ class Model:
                 work.due, _time_of(work.label, release.hour, release.zone) + self._jitter
             )
         self._meet_holidays(self._today())
+
+    def results_forgotten(self):
+        """Rule 2: "Work that needs a forgotten one stays listed until you decide about it." """
+        for work in self.of(REPORT):
+            work.may_lack_result = not work.calls
 
     def calendar_edited(self, holidays):
         self.holidays = holidays

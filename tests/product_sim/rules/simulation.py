@@ -19,6 +19,7 @@ from tests.product_sim.rules.handlers import TeamWorker
 from tests.product_sim.rules.model import DAY, Model, State
 from tests.product_sim.rules.releases import CALENDAR, PING, QUEUE, REMIND, TEAM
 from tests.product_sim.undone import simulation, terminal
+from tests.product_sim.undone.simulation import FORGETTING
 from tests.scheduler_sim.network import Endpoint
 from tests.scheduler_sim.process import Loop
 from tests.scheduler_sim.simulation import Violation
@@ -406,11 +407,16 @@ class Play(simulation.Simulation):
             if work.is_refused:
                 self.model.written_off([work])
                 self.command(f"job dismiss {work.job} --run {work.run} --yes")
+        refusals = []
         for _ in range(REPAIRS_MAX):
             if self.rows:
                 gap = " --gap" * any(row.kind == "gap" for row in self.rows)
                 self.command(f"job repair {TEAM}/{gap} --yes --no-wait", codes=actions.REPAIRED)
+                refusals = self.terminal.output.splitlines()
                 self.review()
+        if not FORGETTING.isdisjoint(self.bounds):
+            self.model.results_forgotten()
         for work in self.model.due():
-            self.report(2, f"no repair finishes {work}")
+            if not (work.may_lack_result and any("no longer known" in row for row in refusals)):
+                self.report(2, f"no repair finishes {work}")
         self.run_for(0)
