@@ -5,8 +5,10 @@ import pytest
 from tests.product_sim.rules import races
 from tests.product_sim.rules.simulation import play
 
+FAILED_ONCE = 11, 49, 70, 118, 149
 
-@pytest.mark.parametrize("seed", range(10))
+
+@pytest.mark.parametrize("seed", [*range(10), *FAILED_ONCE])
 def test_a_history_keeps_the_five_rules(seed):
     play(seed)
 
