@@ -56,6 +56,18 @@ async def test_one_repair_covers_a_failed_part_and_a_stuck_one(billing):
     assert (billing.reports, await billing.listed()) == ([1, 2], [])
 
 
+@pytest.mark.parametrize("minute", [1, 32], ids=["failing", "also stuck"])
+async def test_a_latest_only_job_s_repair_also_retries_its_earlier_failure(billing, minute):
+    billing.failing.add((1, "acme"))
+    await fail_beside_a_hang(billing, minute, parts="fixed", latest_only=True)
+    assert {FAILING, ("failed", run_of(1), ("acme",))} <= set(await billing.listed())
+    billing.heal()
+    await billing.repair()
+    await billing.until(2, 40)
+    await billing.repair()
+    billing.assert_charged_once([1, 2])
+
+
 async def test_a_part_that_fails_again_is_listed_again(billing):
     await fail_beside_a_hang(billing)
     await billing.repair()
