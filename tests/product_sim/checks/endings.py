@@ -70,7 +70,8 @@ class Successes(Check):
         if run.definition.each_host:
             done = hosts_done(run)
             if run in self._repaired:  # Its job's current queue may lack a host.
-                targets = [host for host in targets if host in site.hosts_of(run.definition.queue)]
+                possible = done.union(site.hosts_of(run.definition.queue))
+                targets = [host for host in targets if host in possible]
         else:
             done = {
                 call.context.part for each in run.children for call in each.calls if call.result
