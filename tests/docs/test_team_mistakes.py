@@ -172,6 +172,17 @@ async def test_a_dismissal_of_some_times_of_a_gap_does_not_name_them_all(team):
     assert "2027-01-02 00:00:00Z to 2027-01-03 00:00:00Z: dismissed\n" in output
 
 
+async def test_a_dismissal_between_the_times_of_a_gap_names_none(team):
+    sync(team, RENAMED, force=True)
+    await team.cluster.advance("3d")
+    sync(team, GOOD)
+    output = tocsin(team, "job dismiss bill --from 2027-01-03 --to 2027-01-03")
+    assert "nothing to dismiss" in output
+    output = tocsin(team, "job dismiss bill --from 2027-01-03 --through 2027-01-03")
+    assert output.endswith("\n2027-01-03 00:00:00Z: dismissed\n")
+    assert [row.from_time.day for row in team.client().list_undone("pay/bill")] == [2, 4]
+
+
 async def test_a_refused_sync_says_how_to_keep_a_renamed_job(team):
     team.shop.expired.add("globex")
     await team.cluster.advance("1d")

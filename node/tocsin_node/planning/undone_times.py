@@ -115,11 +115,8 @@ class UndoneTimes:
         self, entry: Entry, from_ms: int, to_ms: int
     ) -> Generator[None, None, Remainder | None]:
         """What is left of an entry once a period is dismissed; None if its times are not known."""
-        period = entry.period
-        times = (yield from self.of(entry)).all_times
-        if period is None or not 0 < len(times) < 2 * RUNS_MAX:
-            return None
-        if entry.is_exact and len(times) != period.count:
+        period, times = entry.period, (yield from self._all_times(entry))
+        if period is None or times is None:
             return None
         pieces = []
         for side in times[: bisect_left(times, from_ms)], times[bisect_right(times, to_ms) :]:
@@ -132,6 +129,26 @@ class UndoneTimes:
                 first, last = places[0], places[-1]
                 pieces.append(span(side[first], side[last], last - first + 1))
         return Remainder(period, tuple(pieces))
+
+    def between(
+        self, entry: Entry, from_ms: int, to_ms: int
+    ) -> Generator[None, None, list[int] | None]:
+        """The times that `without` takes from an entry; None if they are not known."""
+        if (times := (yield from self._all_times(entry))) is None:
+            return None
+        taken = []
+        for time_ms in times[bisect_left(times, from_ms) : bisect_right(times, to_ms)]:
+            if entry.has(time_ms):
+                taken.append(time_ms)
+            yield
+        return taken
+
+    def _all_times(self, entry: Entry) -> Generator[None, None, list[int] | None]:
+        """Every time in an entry's period; None if some may be missing."""
+        times = (yield from self.of(entry)).all_times
+        if entry.period is None or not 0 < len(times) < 2 * RUNS_MAX:
+            return None
+        return None if entry.is_exact and len(times) != entry.period.count else times
 
     def _states_of(self, job: Job) -> Generator[None, None, JobStates]:
         if job.name not in self._states:
