@@ -32,6 +32,16 @@ async def test_failed_and_waiting_nights_keep_their_days_without_a_schedule(shop
     assert sorted(await shop.days("1h")) == [5, 6, 7]
 
 
+async def test_a_failed_part_keeps_its_day_without_a_schedule(shop):
+    shop.failing = {("bill", 5)}
+    await shop.deploy(NIGHTLY, parts=["acme"])
+    await shop.cluster.advance("1d")
+    shop.failing.clear()
+    await lose_schedule(shop, parts=["acme"])
+    await shop.client.repair_undone("default/bill")
+    assert await shop.days("1h") == [5]
+
+
 async def test_skipped_times_keep_their_days_when_a_frequent_job_changes_its_zone(shop):
     await shop.deploy(Cron("0 1,2 * * *", TOKYO), latest_only=False)
     await shop.client.pause_job("bill")
