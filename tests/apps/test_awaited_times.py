@@ -50,3 +50,19 @@ async def test_a_time_that_was_followed_before_the_removal_is_not_repeated(shop)
     await shop.deploy(bill=BILL, report=REPORT)
     await miss_the_first_time(shop, is_retired=False)
     assert await return_and_repair(shop) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("keep_runs", [1, 100])
+async def test_the_times_of_an_earlier_upstream_schedule_are_followed(shop, keep_runs):
+    bill = EACH_HOUR | {"keep_runs": keep_runs}
+    await shop.serve("report", "bill")
+    await shop.deploy(bill=bill, report=REPORT)
+    await shop.deploy(bill=bill)
+    await shop.cluster.advance("100m")
+    bill |= {"cron": "0 4 * * *"}
+    await shop.deploy(bill=bill)
+    await shop.cluster.advance("2h")
+    await shop.deploy(bill=bill, report=REPORT)
+    await shop.client.repair_undone("shop/report", gap=True)
+    await shop.cluster.advance(5)
+    assert sorted(shop.labels("report")) == shop.labels("bill") == [1, 2, 4]

@@ -26,7 +26,18 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin_node.core import dates
-from tocsin_node.core.model import Awaited, Cause, Job, JobSpec, Period, Run, RunState, utc_name
+from tocsin_node.core.model import (
+    Awaited,
+    Cause,
+    Job,
+    JobSpec,
+    Outcome,
+    Period,
+    Run,
+    RunState,
+    utc_name,
+)
+from tocsin_node.core.model.periods import single
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import recreating
 from tocsin_node.core.rules.events import failed_runs
@@ -36,9 +47,10 @@ from tocsin_node.core.rules.pipelines import dependants, unrepaired
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
+from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind, LateSuccess, split_of, unfolded
-from tocsin_node.planning import awaited, deletions, outdated, surplus
+from tocsin_node.planning import awaited, deletions, outdated, surplus, windows
 from tocsin_node.planning.gaps import Gap
 from tocsin_node.planning.surplus import Surplus, Version
 
@@ -130,6 +142,18 @@ class _Rows:
             for period in awaited.evicted_successes(self._state, self._job, upstream, times):
                 self._add_success(upstream.name, upstream.uid, period)
 
+    def add_rescheduled(self, upstream: Job, times: Gap) -> None:
+        """Adds the followers of an earlier schedule's times, which `times` may lack."""
+        if not _follows_success(self._spec, upstream.name):
+            return
+        self._known.update(entry.upstream for entry in self._found)
+        results = ResultReader(self._state, upstream)
+        earlier = _earlier_times(self._state, upstream, times)
+        for time_ms in islice(earlier, undone.ENTRIES_MAX + 1):
+            is_filled = any(first <= time_ms <= last for first, last in times.filled)
+            if not is_filled and results.at(time_ms) is RunState.SUCCEEDED:
+                self._add_success(upstream.name, upstream.uid, single(time_ms))
+
     def _add_success(self, upstream: str, uid: int, period: Period) -> None:
         stamp = utc_name(period.nominal_time_ms)
         entry = replace(
@@ -208,8 +232,22 @@ def of_return(
         has_range = times is not None and times.upstream == upstream.name
         rows.add_ended(upstream, is_in_absence, is_missed, lacks_successes=not has_range)
         rows.add_evicted(upstream, awaited_times)
+        if times is not None and has_range:
+            rows.add_rescheduled(upstream, times)
         rows.add_deleted(upstream.name, since_ms)
     return rows.entries()
+
+
+def _earlier_times(state: State, job: Job, gap: Gap) -> Iterator[int]:
+    """The times within a gap that got a run from another schedule than the job has now."""
+    for kept in state.ledger[job.name].ranges:
+        if kept.outcome is not Outcome.RUN or kept.to_ms <= gap.after_ms:
+            continue
+        earlier = state.versions.get((job.name, kept.version))
+        if earlier is not None and earlier.spec.schedules != job.template.schedules:
+            table = windows.range_timetable(state, job, kept)
+            after_ms = max(gap.after_ms, kept.from_ms - 1)
+            yield from table.between(after_ms, min(gap.until_ms, kept.to_ms))
 
 
 def late_successes(state: State, job: Job) -> tuple[LateSuccess, ...]:
