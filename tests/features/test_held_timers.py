@@ -91,6 +91,7 @@ def test_replacing_a_held_timer_leaves_a_bounded_number_of_tickets(site, monkeyp
         sizes.append(sum(len(heap) for heaps in lines for heap in heaps.values()))
 
     monkeypatch.setattr(placement.Placement, "_block", counting)
+    site.job("remind", overlap_policy="PER_KEY")  # Only then is a due timer replaced.
     site.client.trigger("remind", key="first", delay="1s")
     hold_by_hand(site)
     for _ in range(60):
