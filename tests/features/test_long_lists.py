@@ -13,6 +13,7 @@ import pytest
 from tocsin import AsyncClient, Permanent, Trigger, Worker
 from tocsin.testing import Cluster
 from tocsin_node import replica
+from tocsin_node.service.jobs import _dismissals
 from tocsin_node.service.problems import undone
 
 pytestmark = pytest.mark.slow
@@ -84,7 +85,9 @@ async def held_keys(cluster, count):
 
 
 @pytest.mark.parametrize("has_start", [False, True])
-async def test_a_dismissal_frees_held_keys_in_entries_of_bounded_work(has_start):
+async def test_a_dismissal_frees_held_keys_in_entries_of_bounded_work(has_start, monkeypatch):
+    monkeypatch.setattr(_dismissals, "HOLDERS_AT_ONCE", 20)
+
     async def most_calls(count):
         async with Cluster.embedded(patience=600) as cluster:
             client, calls = await held_keys(cluster, count)
@@ -96,7 +99,7 @@ async def test_a_dismissal_frees_held_keys_in_entries_of_bounded_work(has_start)
             assert len(await client.list_undone("default/post")) == (count if has_start else 1)
             return max(counts)
 
-    assert await most_calls(600) < 1.5 * await most_calls(100)
+    assert await most_calls(300) < 1.5 * await most_calls(50)
 
 
 def release(*, has_remind):
