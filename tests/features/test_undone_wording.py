@@ -24,11 +24,14 @@ async def test_a_row_does_not_blame_a_dismissed_part(nights):
     assert (blamed in work.reason, work.error) == (False, "card expired")
 
 
-async def test_a_dismissal_before_the_run_has_ended_asks_for_that_run(nights):
+async def test_a_failed_part_can_be_dismissed_before_its_run_has_ended(nights):
     await nights.job("bill", listed=True)
     nights.broken.add("bill 01T01 acme")
     nights.hanging.add("bill 01T01 globex")
     await nights.to("01T01:05")
-    assert "add --run" in nights.tocsin("job dismiss pay/bill --part acme")
-    line = "job dismiss pay/bill --part acme --run pay/bill/20270101T010000Z"
-    assert "dismissed acme" in nights.tocsin(line)
+    assert "dismissed acme" in nights.tocsin("job dismiss pay/bill --part acme")
+    # A part that is still running is not listed yet.
+    assert "add --run" in nights.tocsin("job dismiss pay/bill --part globex")
+    line = "job dismiss pay/bill --part globex --run pay/bill/20270101T010000Z"
+    print(out := nights.tocsin(line))
+    assert "globex" in out
