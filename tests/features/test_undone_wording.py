@@ -33,5 +33,4 @@ async def test_a_failed_part_can_be_dismissed_before_its_run_has_ended(nights):
     # A part that is still running is not listed yet.
     assert "add --run" in nights.tocsin("job dismiss pay/bill --part globex")
     line = "job dismiss pay/bill --part globex --run pay/bill/20270101T010000Z"
-    print(out := nights.tocsin(line))
-    assert "globex" in out
+    assert "succeeded without globex" in nights.tocsin(line)
