@@ -23,6 +23,7 @@ from tocsin_node.core.rules.pauses import silence
 STEPS = 10
 CATCH_UP_MS = 2_000  # after a silent pause; a minute would outlast most histories
 SETTLES_WITHIN = 2.0  # seconds in which a new leader and its workers have caught up
+AWAITS_WORKERS_FOR = 10  # handlers.md: seconds in which a new leader lets a retry wait for them
 # worker-protocol.md: the seconds of a heartbeat's interval, of silence, and of a wait for a call.
 UNCALLED_RETURN_WITHIN = 1 + 3 + 3
 DEAD_DIAL_WITHIN = 10  # on a standby whose node went silent in an earlier term
@@ -109,6 +110,12 @@ class Simulation(simulation.Simulation):
     def is_calm(self):
         """Whether the same node has led, and every worker has been up, for a while."""
         return self.world.now > self._disturbed_time + SETTLES_WITHIN
+
+    @property
+    def may_have_new_leader(self):
+        """Whether the leader may still be waiting for the workers of its predecessor."""
+        until = self._disturbed_time + SETTLES_WITHIN + AWAITS_WORKERS_FOR
+        return self._disturbed_time > 0 and self.world.now <= until
 
     def act(self, action, job):
         async def request():

@@ -3,6 +3,7 @@
 from collections import Counter
 
 from tests.product_sim import site
+from tests.product_sim.checks import last_attempts
 from tests.product_sim.checks.check import Check
 
 TICKS_MAX = 6  # longer than a retry's backoff and than `host_wait`
@@ -27,12 +28,18 @@ class Progress(Check):
             ready = [run for run in runs if self._is_ready(run)]
             is_idle = is_free and ready and not any(run.is_running for run in runs)
             is_idle = is_idle and not (self._may_wait(life) or self._feeds_backlog(life))
+            is_idle = is_idle and not any(map(self._keeps_turn, runs))
             self._ticks[life] = self._ticks[life] + 1 if is_idle else 0
             assert self._ticks[life] <= TICKS_MAX, f"nothing holds back {ready}"
 
     def _may_wait(self, life):
         """Whether something outside the job holds it back. Only swarm seeds have such things."""
         return False
+
+    def _keeps_turn(self, run):
+        """guarantees.md: a retry that waits for a better worker keeps its job's turn."""
+        takes_turns = run.life.definition.overlap_policy != "ALLOW"
+        return takes_turns and not run.is_running and last_attempts.avoids_all(self.sim, run)
 
     def _feeds_backlog(self, life):
         """sharing.md: near the ceiling, a fixed delay waits for the jobs that run after it."""
@@ -55,6 +62,8 @@ class Progress(Check):
                 yield from self._running_after(other)
 
     def _is_ready(self, run):
+        if last_attempts.avoids_all(self.sim, run):
+            return False
         is_due = run.shown.due_time_ms <= self.history.now_ms
         return is_due and not (run.is_held or run.shown.awaits_needs or self._has_misfit(run.life))
 
