@@ -4,6 +4,7 @@ from collections import Counter
 
 from tests.product_sim.checks.check import Check
 from tests.product_sim.checks.executions import period_of
+from tests.product_sim.checks.repairs import verbs_for
 
 EACH_DAY_SCHEMA = 14
 STARTS_AFTER = {
@@ -13,11 +14,19 @@ STARTS_AFTER = {
 }
 
 
+def _follows(job, upstream):
+    return any(
+        after.job == upstream.life.name and upstream.state in STARTS_AFTER[after.condition.name]
+        for after in job.after
+    )
+
+
 class After(Check):
     def __init__(self, sim):
         super().__init__(sim)
         self._owed = []  # jobs, each with an upstream run
         self._owed_days = []  # jobs, each with an upstream run and its period's unfollowed rest
+        self._missed = {}  # by job and name: the upstream runs that an edit kept it from following
         self._periods = {}  # that dependent runs inherit
         self._covered = Counter()  # further upstream runs, by dependent run
 
@@ -30,6 +39,9 @@ class After(Check):
             for after in life.definition.after:
                 if after.job == run.life.name and run.state in STARTS_AFTER[after.condition.name]:
                     self._owe(life, run)
+            has_followed = any(_follows(each, run) for each in life.definitions)
+            if has_followed and not _follows(life.definition, run):
+                self._missed[life, run.name] = run
 
     def _owe(self, life, upstream):
         """jobs.md: a job that reads its time gets a run for each day of a merged upstream run."""
@@ -69,10 +81,22 @@ class After(Check):
             for each in self._owed
             if each[0] is run.life and each[1].name == run.shown.upstream
         ]
+        if not owed and self._fills_gap(run):
+            return
         assert owed, f"{run} follows no end of {run.shown.upstream}"
         self._owed.remove(owed[0])
         upstream = owed[0][1]
         self._periods[run] = self._period_of(upstream)
+
+    def _fills_gap(self, run):
+        """Only `repair --gap` follows an end that an edit of `after` had detached, and once."""
+        upstream = self._missed.pop((run.life, run.shown.upstream), None)
+        if upstream is None:
+            return False
+        repairs = (each for each in verbs_for(self.history, run) if each.method == "repair_undone")
+        assert any(each.gap for each in repairs), f"nobody asked for {run}"
+        self._periods[run] = self._period_of(upstream)
+        return True
 
     def _replaces_evicted(self, run):
         """pipelines.md: a repair gives an unsuccessful time a new run if its old one is gone."""
