@@ -11,7 +11,6 @@ succeeded by the return has done so in between.
 from collections.abc import Iterator
 from itertools import chain, islice
 
-from tocsin_node.core import command as commands
 from tocsin_node.core.model import Awaited, Job, Period, RunState, is_rerun_name, utc_name
 from tocsin_node.core.model.periods import single
 from tocsin_node.core.rules.pauses import holds
@@ -23,12 +22,13 @@ from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import unfolded
 from tocsin_node.planning import outdated, windows
 
+AWAITED_SCHEMA = 14  # below it, a removal cannot carry these times
 TIMES_MAX = 100  # for each upstream job
 
 
 def at_removal(state: State, follower: Job, now_ms: int) -> tuple[Awaited, ...]:
     """What to store with a job's retirement or deletion. A retired job keeps what it had then."""
-    if state.schema < commands.SCHEMA:
+    if state.schema < AWAITED_SCHEMA:
         return ()
     if holds.is_retired(state, follower.name):
         earlier = state.pauses[follower.name].awaited
