@@ -25,6 +25,7 @@ from tests.product_sim.rules.releases import (
 
 DAY = timedelta(days=1)
 COUNTS = "older", "dropped"  # the kinds of row that stand for work beyond a limit
+ROLLED_BACK_LIST = "a definition that was rolled back has listed its parts"
 ROLLING_DEPLOY = timedelta(hours=1, minutes=5)  # of free retries, and then the usual ones
 
 
@@ -83,6 +84,7 @@ class Model:
         self.release = release
         self.holidays = frozenset()
         self.paused = set()  # jobs, and namespaces
+        self.has_rolled_back = False  # by a deploy while the namespace was paused
         self.has_workers = False
         self.has_full_worker = False
         self._report = report
@@ -150,6 +152,7 @@ class Model:
         if BILL not in release.jobs():
             self.results_forgotten()
         self.release = release
+        self.has_rolled_back |= TEAM in self.paused
         self._definitions |= release.jobs()
         self._schedules.add((release.hour, release.zone))
         self._edit_time = self._now
@@ -291,8 +294,12 @@ class Model:
         return (work.due <= self._now or bool(work.calls)) and not work.is_running
 
     def check_held(self, rows):
-        """Rule 1: a run is held only "while its job's definition cannot take that input"."""
+        """Rule 1: a run is held only "while its job's definition cannot take that input", or
+        "if a definition that you have rolled back has listed its parts".
+        """
         for row in (row for row in rows if row.kind == "held"):
+            if self.has_rolled_back and row.reason == ROLLED_BACK_LIST:
+                continue
             for work in self.of(row.job):
                 if self.shows(row, work) and not (work.gives_params and not self.release.currency):
                     self._report(1, f"{work} is held, although its job can take its input")

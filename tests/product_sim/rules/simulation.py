@@ -16,7 +16,7 @@ from datetime import UTC, date, datetime, timedelta
 from tests.product_sim import site
 from tests.product_sim.rules import actions, races, releases
 from tests.product_sim.rules.handlers import TeamWorker
-from tests.product_sim.rules.model import DAY, Model, State
+from tests.product_sim.rules.model import DAY, ROLLED_BACK_LIST, Model, State
 from tests.product_sim.rules.releases import CALENDAR, PING, QUEUE, REMIND, TEAM
 from tests.product_sim.undone import simulation, terminal
 from tests.product_sim.undone.simulation import FORGETTING
@@ -206,9 +206,18 @@ class Play(simulation.Simulation):
         self.pause(TEAM)
         self.deploy(release)
         if f"job reconcile {TEAM}/" in self.terminal.output:
-            self.command(f"job reconcile {TEAM}/ --yes")
+            self._reconcile()
         if not was_paused:
             self.resume(TEAM)
+
+    def _reconcile(self):
+        """It holds a job whose parts a bad definition has listed. `recover` lists them again."""
+        if not self.command(f"job reconcile {TEAM}/ --yes", codes=(0, 1)):
+            return
+        if ROLLED_BACK_LIST not in self.terminal.output:
+            self.fail(f"job reconcile has failed: {self.terminal.output}")
+        if releases.BILL not in self.model.paused:
+            self.command(f"job resume {releases.BILL}")
 
     def set_holidays(self, holidays):
         self.note(f"holidays: {' '.join(map(str, sorted(holidays)))}")
@@ -232,7 +241,7 @@ class Play(simulation.Simulation):
         if name != TEAM:
             self.command(f"job resume {name}{' --skip' * skip}")
         elif self.command(f"namespace resume {TEAM}", codes=actions.ANY_REFUSAL):
-            self.command(f"job reconcile {TEAM}/ --yes")  # The refusal advises it.
+            self._reconcile()  # The refusal advises it.
             self.command(f"namespace resume {TEAM}")
 
     def trigger_refused(self, work):
@@ -407,6 +416,10 @@ class Play(simulation.Simulation):
             if work.is_refused:
                 self.model.written_off([work])
                 self.command(f"job dismiss {work.job} --run {work.run} --yes")
+        for row in [row for row in self.rows if row.reason == ROLLED_BACK_LIST]:
+            relist = f"job repair {row.job} --run {row.run} --relist --yes --no-wait"
+            self.command(relist, codes=actions.REPAIRED)
+            self.review()
         refusals = []
         for _ in range(REPAIRS_MAX):
             if self.rows:
