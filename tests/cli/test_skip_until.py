@@ -8,6 +8,7 @@ from tests.support.recovery_site import at, running
 from tocsin import After, At, Calendar, Job, Need, Queue, RateLimit, RetryPolicy, Trigger
 from tocsin.errors import InvalidArgument
 from tocsin_node.core.jitter import jitter_ms
+from tocsin_node.core.rules.policies import overlap
 from tocsin_node.planning import handled
 from tocsin_node.service.jobs import _handled
 
@@ -50,6 +51,25 @@ def test_only_later_times_run_and_start_dependants(site, misfire, parts):
     assert hours(site, "b") == later
     assert ledger(site, "a")[0] == (1, 3, "handled")
     assert site.client.list_occurrences("a")[0].outcome == "SKIPPED"
+
+
+def test_times_that_leave_the_backlog_during_the_skip_are_skipped_too(site, monkeypatch):
+    embedded = site.cluster._embedded
+    apply = _handled._Page._apply
+
+    async def apply_and_refill(page, command):
+        """An embedded cluster commits at once, which gives its scheduler no turn."""
+        is_applied = await apply(page, command)
+        await embedded.advance(embedded.wall_ms() + 1_000, while_running=True)
+        return is_applied
+
+    monkeypatch.setattr(_handled._Page, "_apply", apply_and_refill)
+    monkeypatch.setattr(_handled, "PAGE_MS", 60_000)
+    monkeypatch.setattr(overlap, "QUEUE_ALL_MAX", 2)
+    site.job("a", "*/30 * * * *", misfire_policy="ALL", overlap_policy="ALLOW", latest_only=False)
+    site.restore(at(4, 10))  # Two runs wait, and each one that is skipped makes room for another.
+    finish(site, 30)
+    assert sorted(ctx.nominal_time for ctx in site.ran("a")) == [at(3, 30), at(4)]
 
 
 def test_the_plan_shows_dependants_triggers_and_missed_times(site):
