@@ -40,8 +40,11 @@ class Site(Pages):
     async def add(self, name, **fields):
         await self.client.apply_job(Job(name=name, handler="handle", **fields))
 
-    async def agree(self, expected):
-        """Asserts that each view has exactly these jobs and kinds of urgent problem."""
+    async def agree(self, expected, *, silenced=frozenset()):
+        """Asserts that each view has exactly these jobs and kinds of urgent problem.
+
+        The overview also lists and counts the undone work of `silenced` jobs.
+        """
         await self.cluster.advance(61)  # The series wait this long for work that has just come due.
         groups = await self.client.list_problems()
         assert urgent(groups) == expected
@@ -54,7 +57,7 @@ class Site(Pages):
             )
             found = await self.page(f"/jobs?show={kind}")
             assert set(re.findall(r'name="selected" value="(.*?)"', found)) == jobs
-        await self._agree_on_overview(expected)
+        await self._agree_on_overview(expected | {(job, "undone") for job in silenced})
         self._agree_in_doctor(groups, expected)
 
     async def _series(self):
@@ -167,7 +170,7 @@ async def test_a_later_success_ends_the_problem_of_a_latest_only_job(site):
 
 async def test_a_silent_pause_keeps_a_problem_but_not_its_urgency(failed):
     failed.tocsin(f"job pause {BILL} --silent --until 2027-01-01T09:00:00Z")
-    await failed.agree(set())
+    await failed.agree(set(), silenced={BILL})
     (problem,) = (await failed.client.get_job(BILL)).problems
     assert (problem.kind, problem.urgent) == ("undone", False)
 
