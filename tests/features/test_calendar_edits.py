@@ -125,3 +125,25 @@ async def test_the_past_times_of_a_new_job_with_a_calendar_stay_separate(site):
     await site.job(cron=None, schedules=times, exclusions=["closed"])
     await site.serve()
     assert site.hours() == [-2, -1]
+
+
+@pytest.mark.parametrize(("end_hour", "is_due"), [(2, True), (8, False), (20, False)])
+async def test_a_moved_time_that_has_its_run_follows_an_edit_of_its_calendar(
+    site, end_hour, is_due
+):
+    await site.client.apply_calendar(closed((1, 13)))
+    await site.job(exclusions=["closed"], on_excluded="next")
+    await site.serve()
+    await site.cluster.advance(HOUR + timedelta(minutes=1))
+    await site.client.pause_job("a")  # That gives the moved time its run.
+    await site.client.resume_job("a")
+    await site.cluster.advance(2 * HOUR)
+    await site.client.apply_calendar(closed((1, end_hour)))
+    await site.cluster.advance(60)
+    assert (1 in site.hours()) == is_due
+    if not is_due:
+        await site.cluster.advance((end_hour - 4) * HOUR)
+        assert site.hours() == []
+        assert await site.client.list_undone() == []
+        await site.cluster.advance(HOUR)
+    assert sorted(site.hours()) == list(range(1, max(3, end_hour) + 1))

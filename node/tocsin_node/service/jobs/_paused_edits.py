@@ -5,10 +5,7 @@ Other schedules do not have them. The edit then skips them, which lists them as 
 job is latest-only.
 """
 
-from msgspec.structs import replace
-
 from tocsin import _advice
-from tocsin_node.core.command import Decision
 from tocsin_node.core.model import Job, JobSpec
 from tocsin_node.core.rules.definitions import retiring
 from tocsin_node.core.rules.pauses import holds
@@ -29,20 +26,6 @@ def keeps_mark(job: Job, spec: JobSpec, now_ms: int) -> bool:
     if _delays(old) == _delays(spec) and planner.has_moved_times(job, now_ms, now_ms):
         return True
     return _has_due_times(job, now_ms)
-
-
-def without_old_delays(
-    job: Job, spec: JobSpec, decisions: tuple[Decision, ...], now_ms: int
-) -> tuple[Decision, ...]:
-    """Makes moved times due now, if an edit changes their job's calendars.
-
-    Their runs then follow the edit like any other, so only the new calendars can delay them.
-    """
-    old = job.template
-    has_same_calendars = (old.exclusions, old.on_excluded) == (spec.exclusions, spec.on_excluded)
-    if has_same_calendars or not planner.has_moved_times(job, now_ms, now_ms):
-        return decisions
-    return tuple(replace(each, due_time_ms=min(each.due_time_ms, now_ms)) for each in decisions)
 
 
 def _delays(spec: JobSpec) -> object:

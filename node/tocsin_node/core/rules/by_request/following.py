@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import given, schemas, shares
 from tocsin_node.core.command import FollowEdit
+from tocsin_node.core.jitter import jitter_ms
 from tocsin_node.core.model import (
     CONCURRENT,
     SCHEDULED_CAUSES,
@@ -57,6 +58,7 @@ def follow_edit(state: State, command: FollowEdit) -> Result:
     for name in command.names:
         run = state.runs.get(name)
         if run is not None and run.job == job.name and is_due_to_follow(state, run):
+            run = _moved_again(state, run, delays.get(name, 0))
             _decide(state, job, update, _without_delay(state, run))
             if name in delays and name in state.waiting:
                 _delay(state, state.runs[name], delays[name])
@@ -82,6 +84,32 @@ def is_due_to_follow(state: State, run: Run) -> bool:
 def is_delayed(state: State, run: Run) -> bool:
     """Whether a run waits for a calendar. Nothing else puts `deadline_from_ms` in the future."""
     return state.time_ms < run.stage.deadline_from_ms == run.ready_time_ms
+
+
+def is_moved(state: State, run: Run) -> bool:
+    """Whether a calendar had moved a run's time when a pause, resume or edit created the run."""
+    period = run.origin.period
+    if period is None or run.cause not in SCHEDULED_CAUSES or not run.is_unassigned:
+        return False
+    return run.due_time_ms > max(state.time_ms, period.to_ms + _jitter_ms(run))
+
+
+def _moved_again(state: State, run: Run, until_ms: int) -> Run:
+    """Such a run has its delay in its due time. `until_ms` is the new delay, or 0."""
+    if state.schema < schemas.RECOMPUTES_DELAYS or not is_moved(state, run):
+        return run
+    due_ms = max(until_ms, run.covers_to_ms or 0) + _jitter_ms(run)
+    if due_ms == run.due_time_ms or run.name not in state.waiting:
+        return run
+    run = replace(run, origin=replace(run.origin, due_time_ms=due_ms))
+    run = changed(run, ready_time_ms=max(due_ms, state.time_ms), revision=state.index)
+    run = changed(run, deadline_from_ms=state.time_ms)  # It could not have started earlier.
+    put_run(state, run)
+    return run
+
+
+def _jitter_ms(run: Run) -> int:
+    return jitter_ms(run.job, run.template.jitter_ms)
 
 
 def _delay(state: State, run: Run, until_ms: int) -> None:
