@@ -9,7 +9,7 @@ SIDE_BY_SIDE = -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 # A test that hangs fails with its name and its threads' stacks. The long tests of `make chaos` have no limit.
 TIME_LIMIT := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true --max-worker-restart=0
 # The main suite is every folder that has no target of its own. tests/tiers.py divides it.
-MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos containers hosts kubernetes mutation openapi system)
+MAIN_SUITE := tests $(addprefix --ignore=tests/,browser celery chaos containers hosts kubernetes mutation openapi system)
 # It follows five minutes of a real schedule, so `make chaos` runs it.
 LONG_HANDOVER := tests/kubernetes/test_handover.py::test_100_cron_jobs_are_handed_over_and_back
 JAVASCRIPT_API := client/javascript/src/api.json
@@ -23,7 +23,7 @@ RUNTIME := $(or $(wildcard .venv/.installed),.venv/.runtime)
 DIST := dist
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up dist test test-slow test-system test-prometheus3 test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up dist test test-slow test-celery test-system test-prometheus3 test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         check-javascript docs pictures docs-site check-docs proto cost bench bench-peers chaos chaos-quick clean
 
 help: ## list the targets
@@ -48,8 +48,11 @@ dist: $(RUNTIME) ## build the wheel, the source archive, the Helm chart and the 
 test: .venv/.installed ## run the quick tests of every package; ARGS='-k lease' passes options to pytest
 	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=quick $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
-test-slow: .venv/.installed .tools/grpcio-tools/.installed .tools/interop/.installed .tools/zensical/.installed ## run the rest of the main suite: real processes, old releases, more cases and seeds
+test-slow: .venv/.installed .tools/celery/.installed .tools/grpcio-tools/.installed .tools/interop/.installed .tools/zensical/.installed ## run the rest of the main suite: real processes, old releases, more cases and seeds
 	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=slow $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
+
+test-celery: .venv/.installed .tools/celery/.installed ## test the import from Celery beat, on the older libraries that Celery requires
+	PYTHONPATH=$(CURDIR)/.tools/celery $(BIN)/python -m pytest tests/celery $(TIME_LIMIT) $(ARGS)
 
 test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root and the packages in .ci/packages
 	rm -rf build/hosts .tools/hosts
@@ -251,6 +254,11 @@ $(BIN)/pip:
 	$(BIN)/python $(PIP_INSTALL) --target $(@D)/python -r tests/browser/requirements.lock
 	cp tests/browser/package*.json $(@D)
 	npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund
+	@touch $@
+
+.tools/celery/.installed: tests/celery/requirements.lock | $(BIN)/pip
+	rm -rf $(@D)
+	$(BIN)/python $(PIP_INSTALL) --target $(@D) -r $<
 	@touch $@
 
 .tools/kubernetes/.installed: tests/kubernetes/programs.lock

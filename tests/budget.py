@@ -43,10 +43,10 @@ UPGRADE = (
 OUTSIDE_SYSTEMS = (
     "browser/test_actions.py::test_search_retry_and_cancel_runs",
     "browser/test_sign_in.py",
+    "celery/test_celery.py",
     "containers/test_compose.py::test_the_manual_leads_from_a_clone_to_a_first_job",
     "docs/test_recipes.py",
     "hosts/test_three_machines.py",
-    "imports/test_celery.py",
     "interop/test_javascript.py::test_a_javascript_client_follows_the_leader_and_misses_no_run",
     "interop/test_javascript.py::test_a_javascript_worker_runs_jobs_through_a_failover_and_drains",
     "interop/test_javascript.py::test_the_manual_shows_the_code_that_is_tested",

@@ -56,7 +56,6 @@ SLOW_PATHS = (
     "docs/test_site.py",
     "docs/test_tutorial.py",
     "features/test_storm.py",
-    "imports/test_celery_times.py",
     "inputs/test_properties.py",
     "leader/test_scaling.py",
     "leader/test_self_check.py",

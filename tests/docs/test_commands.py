@@ -233,6 +233,12 @@ def test_recovery_page(page):
     page.finish()
 
 
+@follows("docs/guide/celery.md")
+def test_celery_page(page, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(ROOT / ".tools/celery"), prepend=os.pathsep)
+    page.finish()
+
+
 # Keep this test last: it takes the pages that no test above follows.
 @pytest.mark.parametrize(
     "page",

@@ -161,10 +161,3 @@ async def test_going_back_leaves_another_job_of_the_same_name_alone(operator):
     assert "default/tidy was not imported" in done.stderr
     shown = json.loads((await operator.run("job get tidy -o json")).stdout)
     assert (shown["name"], shown.get("paused", False)) == ("default/tidy", False)
-
-
-@pytest.mark.slow
-def test_a_celery_application_that_is_not_here_gets_a_remedy():
-    done = CliRunner().invoke(cli, "import celery-rows no_such_shop digest")
-    assert done.exit_code == 2
-    assert "run this in the application's directory" in done.stderr

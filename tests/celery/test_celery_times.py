@@ -5,9 +5,9 @@ import random
 from collections import Counter
 from datetime import timedelta
 
-from celery import Celery
 from celery.schedules import crontab
 
+from celery import Celery
 from tests.support.imports import NOW, ZONES, base_time, packaged_zone, times_of
 from tocsin._imports.celery import import_schedule
 

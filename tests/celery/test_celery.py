@@ -11,11 +11,11 @@ import sys
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-import celery
 import pytest
-from celery import Celery
 from celery.schedules import crontab, schedule
 
+import celery
+from celery import Celery
 from tests.support.imports import NOW, findings, job_of
 from tocsin import Cron, Param
 from tocsin._imports.celery import import_schedule

@@ -7,6 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
+
+from tocsin.cli import cli
 
 NAME = "it's $(a) --b"
 SETTINGS = """
@@ -75,3 +78,9 @@ def test_stored_entries_are_imported_stopped_and_started_again(tmp_path):
     run("sh", "imported/.handover/celery/back.sh")
     after = [{"tick": 2020, NAME: 2021}, [True, False, None]]
     assert json.loads(run(sys.executable, "-c", STATE)) == after
+
+
+def test_an_application_that_is_not_here_gets_a_remedy():
+    done = CliRunner().invoke(cli, "import celery-rows no_such_shop digest")
+    assert done.exit_code == 2
+    assert "run this in the application's directory" in done.stderr
