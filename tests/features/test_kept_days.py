@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.features.test_moved_days import NOON, TOKYO, daily, january, shop
+from tests.features.test_moved_days import HONOLULU, NOON, TOKYO, daily, january, shop
 from tocsin import Cron, Job, Param, Worker
 from tocsin.testing import Cluster
 
@@ -84,40 +84,84 @@ async def test_a_followers_repair_keeps_the_day_of_an_upstream_run_that_is_gone(
     assert sorted(await shop.days("1h", "report")) == [5, 6, 7]
 
 
-@pytest.mark.parametrize("is_retired", [False, True], ids=["deleted", "retired"])
-@pytest.mark.parametrize("absence", ["1h", "6h", "4d1h"])
-@pytest.mark.parametrize("hours", [(9, 17), (23, 5), (23, 17), (9, 9, 17)], ids=str)
-async def test_a_job_that_returns_with_another_hour_runs_each_day_once(hours, absence, is_retired):
+def billing_at(hour, days):
+    """An application whose job `bill` records its days. Without an hour, it lacks that job."""
+    worker = Worker(app="shop")
+
+    @worker.job
+    async def other(): ...
+
+    if hour is not None:
+
+        @worker.job(cron=f"0 {hour} * * *", params={"day": "today"})
+        async def bill(day: str):
+            days.append(int(day[-2:]))
+
+    return worker
+
+
+async def days_after_a_removal(first_hour, steps, *, is_retired):
+    """Removes the job at noon on the 5th. A step is an hour to sync, None, "repair" or a wait."""
     days = []
-
-    def release(hour):
-        worker = Worker(app="shop")
-
-        @worker.job
-        async def other(): ...
-
-        if hour is not None:
-
-            @worker.job(cron=f"0 {hour} * * *", params={"day": "today"})
-            async def bill(day: str):
-                days.append(int(day[-2:]))
-
-        return worker
-
     async with Cluster.embedded(now="2027-01-04T00:00:01Z") as cluster:
-        first = release(hours[0])
+        first = billing_at(first_hour, days)
         await first.sync_async(cluster.client)
         await cluster.serve(first)
         await cluster.advance(NOON)
         if is_retired:
             await cluster.client.trigger("bill", delay="100d")
-        await release(None).sync_async(cluster.client)
-        await cluster.advance(absence)
-        for hour in hours[1:]:
-            await release(hour).sync_async(cluster.client)
-        await cluster.client.repair_undone("default/bill", gap=True)
+        for step in None, *steps, "repair":
+            if step == "repair":
+                await cluster.client.repair_undone("default/bill", gap=True)
+                await cluster.advance("1m")
+            elif isinstance(step, str):
+                await cluster.advance(step)
+            else:
+                await billing_at(step, days).sync_async(cluster.client)
         await cluster.advance("2027-01-10T23:59:00Z")
-    assert sorted(days) == list(range(4, 11))
+    return sorted(days)
+
+
+@pytest.mark.parametrize("is_retired", [False, True], ids=["deleted", "retired"])
+@pytest.mark.parametrize("absence", ["1h", "6h", "4d1h"])
+@pytest.mark.parametrize("hours", [(9, 17), (23, 5), (23, 17), (9, 9, 17)], ids=str)
+async def test_a_job_that_returns_with_another_hour_runs_each_day_once(hours, absence, is_retired):
+    days = await days_after_a_removal(hours[0], (absence, *hours[1:]), is_retired=is_retired)
+    assert days == list(range(4, 11))
+
+
+@pytest.mark.parametrize("is_retired", [False, True], ids=["deleted", "retired"])
+@pytest.mark.parametrize(
+    ("first_hour", "steps"),
+    [
+        (9, ("1d", 17, "1h", 5)),
+        (9, ("1d", 17, "1h", None, "6h", 5)),
+        (17, ("1d", 5, "1h", 23)),
+        (17, ("1d", 5, "repair", 23)),
+        (17, ("1d", 5, "1h", None, "1h", 23)),
+        (9, ("1d", 9, "repair", 17)),
+    ],
+    ids=str,
+)
+async def test_a_job_whose_hour_moves_after_its_return_runs_each_day_once(
+    first_hour, steps, is_retired
+):
+    assert await days_after_a_removal(first_hour, steps, is_retired=is_retired) == [*range(4, 11)]
+
+
+async def test_a_rollback_does_not_list_a_day_that_ran_in_an_earlier_zone(shop):
+    await shop.deploy(daily(17, TOKYO))
+    await shop.cluster.advance("2027-01-05T16:00:00Z")
+    await shop.deploy(daily(17, HONOLULU))
+    await shop.cluster.advance("2027-01-06T01:00:00Z")
+    await shop.deploy(daily(17))
+    await shop.cluster.advance("2027-01-07T03:20:00Z")
+    shop.tocsin("namespace pause default")
+    await shop.deploy(daily(17, HONOLULU))
+    shop.tocsin("job reconcile default/ --yes")
+    shop.tocsin("namespace resume default")
+    await shop.client.repair_undone("default/bill")
+    assert sorted(await shop.days("2027-01-09T12:00:00Z")) == [4, 5, 6, 7, 8]
 
 
 async def test_a_backfill_beside_a_backlog_is_due_at_its_own_time():

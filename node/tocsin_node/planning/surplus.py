@@ -27,6 +27,7 @@ from tocsin_node.core.model import (
     Disposal,
     Job,
     JobSpec,
+    Moves,
     OnExcluded,
     Period,
     Run,
@@ -364,8 +365,8 @@ class Surplus:
 
     @cached_property
     def _covered_days(self) -> set[date]:
-        """The days that the bad schedules' runs have done, or will do. Not for `_stand_ins`."""
-        results, found = ResultReader(self._state, self._job), set[date]()
+        """The days that runs of other schedules have done, or will do. Not for `_stand_ins`."""
+        results, found = ResultReader(self._state, self._job), self._earlier_days()
         for bad in self._bad:
             is_daily = self._is_daily(bad)
             if is_daily and not dates.day_params(self._spec):
@@ -377,6 +378,13 @@ class Surplus:
                     if is_kept or results.at(each) in (RunState.SUCCEEDED, RunState.LEASED):
                         found.add(days.of_scheduled(bad.spec, each))
         return found
+
+    def _earlier_days(self) -> set[date]:
+        """The days that kept a time from before the bad schedules, when an edit moved theirs."""
+        first = self._bad[-1]
+        moves = first.spec.moves or Moves()
+        earlier = (each for each in moves.kept if each.time_s * SECOND_MS <= first.after_ms)
+        return {date.fromisoformat(each.day) for each in earlier}
 
     @cached_property
     def _lacked(self) -> list[int]:

@@ -402,6 +402,7 @@ class Play(simulation.Simulation):
         self.faulty = False
         if not self.model.has_workers:
             self._start_workers()
+            self.rest()  # The model cannot tell which definition a run that races a deploy gets.
         self.end_hangs()
         if self.release.absent:
             self.deploy(replace(self.release, absent=frozenset()))

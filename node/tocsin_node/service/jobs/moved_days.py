@@ -32,9 +32,13 @@ from tocsin_node.core.model import (
     Outcome,
     ScheduleKind,
 )
+from tocsin_node.core.rules.by_request.finishing import Busy
 from tocsin_node.core.rules.definitions import erasing, retiring
+from tocsin_node.core.rules.pipelines import unrepaired
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import Kind
 from tocsin_node.planning import days, deletions, windows
 from tocsin_node.planning.exclusions import is_excluded
 
@@ -42,6 +46,7 @@ KEPT_MAX = 16  # the kept times of a job, and likewise its former zones
 SECONDS_MAX = 8  # the times of day that identify a former schedule
 NEAR_MS = 3 * DAY_MS  # A day's old and new times are closer than this, whatever their zones.
 SAMPLED_MS = 200 * DAY_MS  # This much of a schedule shows it with and without daylight saving.
+_NO_DAY = EXCLUDED, deletions.DELETED  # A time that was skipped for these reasons decides no day.
 
 
 def with_days_kept(state: State, job: Job, planned: JobSpec, mark_ms: int) -> JobSpec:
@@ -168,9 +173,10 @@ def _decided(state: State, job: Job, mark_ms: int) -> Iterator[tuple[date, int]]
     after_ms, lists_skips = mark_ms - NEAR_MS, job.template.latest_only is not True
     since_ms = max(after_ms, erasing.dated_since_ms(state, job))
     yield from _days(state, job, job.template, since_ms, min(job.create_time_ms, mark_ms))
+    yield from _days_of_gaps(state, job, after_ms, mark_ms)
     for kept in state.ledger[job.name].ranges:
         has_run = kept.outcome in (Outcome.RUN, Outcome.COALESCED)
-        if kept.to_ms <= after_ms or kept.reason == EXCLUDED or not (has_run or lists_skips):
+        if kept.to_ms <= after_ms or kept.reason in _NO_DAY or not (has_run or lists_skips):
             continue
         spec = state.definition(job.name, kept.version)
         if _is_daily(job, spec, kept.to_ms):
@@ -178,6 +184,23 @@ def _decided(state: State, job: Job, mark_ms: int) -> Iterator[tuple[date, int]]
             yield from _days(state, job, spec, from_ms, min(kept.to_ms, mark_ms))
     if lists_skips or not job.paused:
         yield from _days(state, job, job.template, max(after_ms, job.mark_time_ms), mark_ms)
+
+
+def _days_of_gaps(
+    state: State, job: Job, after_ms: int, until_ms: int
+) -> Iterator[tuple[date, int]]:
+    """The days of a retirement that are listed, or were repaired or dismissed since.
+
+    The ledger cannot give them. It has the times of the definition that was retired, and the gap
+    has those of the one that returned.
+    """
+    busy, results = Busy(state, job), state.retention.of(job.name)
+    for day, time_ms in _days(state, job, job.template, after_ms, until_ms):
+        has_run = busy.has(time_ms) or results.get(time_ms) is not None
+        entry = undone.entry_at(state, job.name, time_ms)
+        is_listed = entry is not None and entry.kind is Kind.GAP
+        if has_run or is_listed or unrepaired.is_dismissed(state, job.name, time_ms):
+            yield day, time_ms
 
 
 def _days(
