@@ -6,6 +6,7 @@ import pytest
 
 from tocsin import Permanent, Worker
 from tocsin.testing import Cluster
+from tocsin_node.leader.merged_periods import MergedPeriods
 
 NIGHTLY = {"cron": "0 1 * * *"}
 
@@ -171,6 +172,30 @@ async def test_a_follower_gets_each_day_of_a_merged_run(cluster, cron, length, d
     assert fetches == [1]
     assert days == sorted(set(days))
     assert (len(days), (days[-1] - days[0]).days + 1) == (day_count, day_count)
+
+
+async def test_a_follower_that_is_removed_before_its_period_is_split_gets_each_day(
+    cluster, monkeypatch
+):
+    worker, without_follower, days = Worker(app="shop"), Worker(app="shop"), []
+
+    async def fetch(): ...
+
+    without_follower.job(**NIGHTLY)(fetch)
+
+    @worker.job(after=[worker.job(**NIGHTLY)(fetch)], params={"day": "today"})
+    async def bill(day: date):
+        days.append(day.day)
+
+    async def lag(self, name):
+        return False
+
+    with monkeypatch.context() as patch:
+        patch.setattr(MergedPeriods, "_step", lag)
+        await after_outage(cluster, worker)
+        await without_follower.sync_async(cluster.client)
+    await cluster.advance("1m")
+    assert days == [2, 3, 4]
 
 
 async def test_a_followers_failed_day_is_listed_alone(cluster):

@@ -26,6 +26,7 @@ def owed_count(state: State, job: Job, now_ms: int) -> int:
     """Counts the unfinished runs and the undone work that deleting a job would lose."""
     name = job.name
     run_count = len(state.pending.get(name, ())) + len(state.active.get(name, ()))
+    run_count += len(state.merged_periods.get(name, ()))  # Each is about to become runs or rows.
     run_count -= chains.is_resting(state, name, now_ms)
     run_count -= sum(not run.awaits_delay(now_ms) for run in needless_runs(state, job))
     entries = (entry for entry in undone.entries(state, name) if not _is_needless(job, entry))
