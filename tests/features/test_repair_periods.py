@@ -7,7 +7,8 @@ import pytest
 from tests.features.test_repair import DAILY, counts, p, repaired  # noqa: F401
 from tests.support.billing import BILL, billing  # noqa: F401
 from tests.support.pipeline import day
-from tocsin import Param
+from tocsin import Job, Param
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.planning import undone_times
 from tocsin_node.service.jobs import _repair_undone
 
@@ -57,6 +58,19 @@ async def test_an_unlisted_time_whose_run_was_evicted_is_refused(billing):
     assert "job backfill --again" in output
     await billing.cluster.advance("1m")
     billing.assert_charged_once([1, 2, 3], but=[(1, "globex")])
+
+
+async def test_the_plan_names_each_time_of_a_followers_evicted_run(p, monkeypatch):
+    monkeypatch.setattr(holds, "HELD_MAX", 1)
+    await p.job("a", DAILY)
+    await p.client.apply_job(Job(name="b", handler="step", after=["a"], keep_runs=1))
+    await p.client.pause_job("b")
+    await p.to("04 12:00")
+    await p.client.resume_job("b", skip=True)
+    await p.to("08 12:00")
+    plan = await p.client.repair_undone("b", from_time=day(3), validate_only=True)
+    (step,) = plan.steps
+    assert (step.from_time, step.to_time, step.time_count) == (day(1, 1), day(4, 1), 4)
 
 
 async def test_the_runs_of_a_repair_do_not_evict_one_that_it_has_yet_to_retry(p):

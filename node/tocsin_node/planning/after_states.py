@@ -48,7 +48,7 @@ def _add_results(
         before_ms, after_ms, count = series.shape
         if times := series.between(span.first_ms - after_ms - 1, span.last_ms + before_ms):
             result = HANDLED if series.is_handled else series.result.name.lower()
-            like = _state(kept, times[0], result, count)
+            like = _state(kept, times[0], result, count)._replace(reach_ms=(before_ms, after_ms))
             if len(times) == 1:
                 singles[like.time_ms] = like
             else:

@@ -40,6 +40,7 @@ class TimeState(NamedTuple):
         covered_by: the name of the covering run, if the time has no run of its own.
         covers: how many times that run, or this time's own run, covers; 0 unless it merged times.
         upstream: the job from which the time is inherited through `after`, if any.
+        reach_ms: how far the period of an inherited time's result extends before and after it.
     """
 
     time_ms: int
@@ -48,6 +49,7 @@ class TimeState(NamedTuple):
     covered_by: str = ""
     covers: int = 0
     upstream: str = ""
+    reach_ms: tuple[int, int] = (0, 0)
 
     @property
     def result(self) -> RunState | None:

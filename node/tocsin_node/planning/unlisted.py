@@ -15,7 +15,7 @@ from collections.abc import Generator
 from dataclasses import dataclass
 
 from tocsin.diagnostics import Advice
-from tocsin_node.core.model import Condition, Job, Run
+from tocsin_node.core.model import Condition, Job, Period, Run
 from tocsin_node.core.model.periods import single, span
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request.finishing import Busy
@@ -55,8 +55,19 @@ class _Case(enum.Enum):
 @dataclass(slots=True)
 class _Stretch:
     case: _Case
-    first: TimeState
-    times: list[int]
+    states: list[TimeState]
+
+    @property
+    def times(self) -> list[int]:
+        return [each.time_ms for each in self.states]
+
+    @property
+    def period(self) -> Period:
+        """It includes the other times of a follower's merged runs, which have no states."""
+        first, last = self.states[0], self.states[-1]
+        (before_ms, _), (_, after_ms) = first.reach_ms, last.reach_ms
+        count = sum(each.covers if any(each.reach_ms) else 1 for each in self.states)
+        return span(first.time_ms - before_ms, last.time_ms + after_ms, count)
 
 
 class Unlisted:
@@ -82,10 +93,10 @@ class Unlisted:
             found = self._judge(job, each, busy)
             if isinstance(found, Run):
                 runs.setdefault(found.name, _of_run(found))
-            elif found and found is previous and each.state == stretches[-1].first.state:
-                stretches[-1].times.append(each.time_ms)
+            elif found and found is previous and each.state == stretches[-1].states[0].state:
+                stretches[-1].states.append(each)
             elif found:
-                stretches.append(_Stretch(found, each, [each.time_ms]))
+                stretches.append(_Stretch(found, [each]))
             previous = found
             yield
         rows = [*runs.values(), *self._of_gap(job)]
@@ -136,15 +147,16 @@ class Unlisted:
         return None if undone.entry_of_run(self._state, run.job, run.name) else run
 
     def _of_stretch(self, job: Job, stretch: _Stretch) -> Row:
-        case, times, word = stretch.case, stretch.times, stretch.first.state
+        case, times, period = stretch.case, stretch.times, stretch.period
+        word = stretch.states[0].state
         kind = Kind.FAILED if word == "failed" else Kind.SKIPPED
         return Row(
             job.name,
             Kind.GAP if case is _Case.GAP else kind,
             times[0],
             word,
-            span(times[0], times[-1], len(times)),
-            count=len(times),
+            period,
+            count=period.count,
             quiet=case is _Case.DISMISSED,
             is_running=case is _Case.QUEUED,
             fix=self._fix(job, stretch),
