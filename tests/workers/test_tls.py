@@ -146,6 +146,44 @@ def test_sign_on_and_destinations_accept_the_same_authorities(
         trusting("team", root)
 
 
+def call_url(folder, server, ca):
+    with closing(Site(server)) as site:
+        payload, policy = HttpPayload(url=site.url), AddressPolicy(allow_private=True)
+        run_handler(lambda ctx: run_http(ctx, payload, policy=policy))
+        return site.requests
+
+
+def sign_in(folder, server, ca):
+    return fetch_from_provider(folder, server, ca="")
+
+
+@pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")
+@pytest.mark.parametrize("connect", [call_url, sign_in, send_to_chat, send_mail])
+def test_the_systems_authorities_are_trusted_although_python_has_its_own(
+    tmp_path, monkeypatch, connect
+):
+    company, stranger = issue(tmp_path / "company"), issue(tmp_path / "stranger")
+    bundles = tmp_path / "absent", tmp_path / "company"
+    monkeypatch.setattr("tocsin._transport.tls.SYSTEM_BUNDLES", bundles)
+    for variable in "SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE":
+        monkeypatch.delenv(variable, raising=False)
+    assert len(connect(tmp_path, server_context(tmp_path, company), None)) == 1
+    with pytest.raises((AttemptFailed, Unavailable), match="CERTIFICATE_VERIFY_FAILED"):
+        connect(tmp_path, server_context(tmp_path, stranger), None)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "stranger"))
+    with pytest.raises((AttemptFailed, Unavailable), match="CERTIFICATE_VERIFY_FAILED"):
+        connect(tmp_path, server_context(tmp_path, company), None)
+
+
+def test_a_given_authority_replaces_the_systems(tmp_path, monkeypatch):
+    company = issue(tmp_path / "company")
+    issue(tmp_path / "team")
+    monkeypatch.setattr("tocsin._transport.tls.SYSTEM_BUNDLES", [tmp_path / "company"])
+    monkeypatch.delenv("SSL_CERT_FILE")
+    with pytest.raises(AttemptFailed, match="CERTIFICATE_VERIFY_FAILED"):
+        call(tmp_path, signer=company, tls=_tls(tmp_path / "team", None, None))
+
+
 def start_kubernetes_worker(folder, server, ca):
     """Runs the worker's first check. Returns the requests that reached the API server."""
     with closing(Site(server)) as site:

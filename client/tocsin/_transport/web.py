@@ -14,6 +14,7 @@ import httpcore
 
 from tocsin._transport.addresses import is_loopback
 from tocsin._transport.credentials import SERVER_NAME
+from tocsin._transport.tls import trust_system
 from tocsin.errors import (
     ConfigError,
     FailedPrecondition,
@@ -219,6 +220,7 @@ class WebClient:
                     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # may be an intermediate
                 if not is_node:
                     context.load_default_certs()
+                    trust_system(context)
                 self._pools[ca, is_node] = httpcore.ConnectionPool(
                     context, max_connections=None, keepalive_expiry=KEEPALIVE_S
                 )

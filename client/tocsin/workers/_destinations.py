@@ -17,7 +17,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from tocsin._transport.tls import accept_private_cas
+from tocsin._transport.tls import accept_private_cas, trust_system
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ConfigError, Overloaded
 from tocsin.worker._capture._secrets import Masker, Secrets, namespace_of, url_parts
@@ -198,12 +198,14 @@ def _adjust_tls() -> None:
 
 
 def _trust_bundle(context: ssl.SSLContext) -> None:
-    """Adds the authorities that Apprise's HTTPS trusts, which its e-mail would ignore."""
+    """Gives Apprise's HTTPS and e-mail the same authorities. Each has defaults of its own."""
     if bundle := os.environ.get("REQUESTS_CA_BUNDLE") or os.environ.get("CURL_CA_BUNDLE"):
         with contextlib.suppress(OSError):  # The system's authorities may be enough.
             context.load_verify_locations(
                 **{"capath" if Path(bundle).is_dir() else "cafile": bundle}
             )
+    else:
+        trust_system(context)
 
 
 @functools.cache
