@@ -5,19 +5,13 @@ Nodes and commands use these without loading the worker.
 
 import re
 
+from tocsin._secret_forms import OTHER_VARIABLE, SECRET_VARIABLE
+
 SECRET_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 NAME_RULE = "a secret name of 1 to 63 characters from A-Z a-z 0-9 . _ -"
 
-# The JavaScript worker has the same two patterns, in masking.js.
-_SECRET_VARIABLE = re.compile(
-    r"(PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|CREDENTIAL|APIKEY|(^|_)KEY)S?[0-9]*(_|$)"
-    r"|(^|_)(PASS|SSHPASS|AUTH|DSN)$|_PWD$"
-)
-# Names that say where a secret is, or that mean another kind of key or token.
-_OTHER_VARIABLE = re.compile(
-    r"_(FILE|PATH|DIR|URL|URI|ENDPOINT|NAME|ID|PREFIX|TYPE|BACKEND)$"
-    r"|(PUBLIC|PRIMARY|SORT|PARTITION|ROUTING|CACHE|OBJECT|IDEMPOTENCY)_KEY$|FENCING_TOKEN$"
-)
+_SECRET_VARIABLE = re.compile(SECRET_VARIABLE)
+_OTHER_VARIABLE = re.compile(OTHER_VARIABLE)
 
 
 def is_secret_name(name: object) -> bool:

@@ -1,8 +1,10 @@
-"""Removes the keys and passwords of URLs and connection strings from text that others will read."""
+"""Removes the passwords of `_secret_forms`, and the keys in URLs, from text that others read."""
 
 import re
 import urllib.parse
 from collections.abc import Callable, Iterable, Iterator
+
+from tocsin._secret_forms import FORMS
 
 ECHO_LENGTH_MIN = 6  # of a query value or path segment that is masked where it stands alone
 ECHOES_MAX = 64  # such values of one URL
@@ -18,43 +20,14 @@ _PUNCTUATION = ".,:;')"
 _REQUEST = re.compile(r"\b(?:DELETE|GET|HEAD|OPTIONS|PATCH|POST|PUT) (https?://\S+?):?(?!\S)")
 _CUT_REQUEST = re.compile(r"(?<=\[\.\.\.\]\s)\S+(?= returned \d{3})")
 
-# Each pattern's group is a password. The time is linear, because a scan that fails passes neither
-# the next `://` nor the end of its word. The JavaScript worker has the same ones, in masking.js.
-_PASSWORDS = (
-    r"""
-    :\\?/\\?/ [^\s"<>/:@\[]*+ :              # the user
-    (?! \d++[/\\?,] | \\?/ )                  # not a port, or the drive in file://C:/
-    (
-        (?: (?!:\\?/\\?/) [^\s"<>@] ){1,4096}
-        (?: @ [^\s"<>/?@]*+ (?=@) ){0,64}     # a password can contain @
-    )
-    @ (?!sha256:)                             # not the tag of an image
-    """,
-    r"""[?&;] [Pp]assword= ( [^\s"'<>&;\\]++ )""",
-    # libpq's `host=db password=x`, with and without quotes. `f(password=name)` is source code.
-    r"""\b [Pp]assword= \\?' (?!\s) ( (?: [^'\\\n] | \\[^\n] ){1,4096} )""",
-    r"""
-    (?<! [\w?&;(] ) (?<! ,[ ] ) [Pp]assword= (?!\\')
-    ( (?: [^\s"'\\] | \\['\\] ){1,4096} )
-    """,
-    # Go's `user:x@tcp(db:3306)/shop` and `user:x@/shop`, for MySQL.
-    r"""
-    (?<! [^\s"<>] ) [^\s"<>:]*+ : (?!\\?/)
-    ( [^\s"<>]{1,4096} )
-    (?: @ (?:tcp[46]?|unix) \( | (?<! [',=`(\[{] ) @/\w )  # not a path such as '@/lib'
-    """,
-)
-_TEXT_PASSWORDS = [re.compile(each, re.ASCII | re.VERBOSE) for each in _PASSWORDS]
-_BYTE_PASSWORDS = [re.compile(each.encode(), re.VERBOSE) for each in _PASSWORDS]
-# Text with a password contains one of these.
-_PASSWORD_MARKS = ("://", ":\\/", "assword=", "@tcp", "@unix(", "@/")
-_BYTE_MARKS = [mark.encode() for mark in _PASSWORD_MARKS]
+_MARKS = {mark for form in FORMS for mark in form.marks}
+_LINE_MARKS = {mark.encode() for form in FORMS if form.spans_words for mark in form.marks}
 _UNBROKEN = re.compile(rb'[^\s"<>]*')
 _UNFINISHED_BYTES_MAX = 4096
 
 
 def without_passwords(text: str, replace: Callable[[re.Match[str]], str] | None = None) -> str:
-    """Masks the password of each URL and connection string.
+    """Masks the password of each URL, connection string, header and known program.
 
     Args:
         replace: returns what to show for the password, which is the match's first group.
@@ -64,17 +37,24 @@ def without_passwords(text: str, replace: Callable[[re.Match[str]], str] | None 
         shown = _MASK if replace is None else replace(found)
         return text[found.start() : found.start(1)] + shown + text[found.end(1) : found.end()]
 
-    if any(mark in text for mark in _PASSWORD_MARKS):
-        for pattern in _TEXT_PASSWORDS:
-            text = pattern.sub(masked, text)
+    for pattern in _patterns_for(text):
+        text = re.sub(pattern, masked, text, flags=re.ASCII)
     return text
 
 
 def password_spans(data: bytes) -> Iterator[tuple[int, int]]:
     """The ranges that `without_passwords` would mask."""
-    if any(mark in data for mark in _BYTE_MARKS):
-        for pattern in _BYTE_PASSWORDS:
-            yield from (found.span(1) for found in pattern.finditer(data))
+    text = data.decode("latin-1")
+    for pattern in _patterns_for(text):
+        yield from (found.span(1) for found in re.finditer(pattern, text, re.ASCII))
+
+
+def _patterns_for(text: str) -> list[str]:
+    """Most text has no mark, and so costs neither a search nor the compilation of a pattern."""
+    found = set(filter(text.lower().__contains__, _MARKS))
+    if not found:
+        return []
+    return [form.pattern for form in FORMS if not found.isdisjoint(form.marks)]
 
 
 def unfinished_password_start(data: bytes) -> int:
@@ -82,8 +62,11 @@ def unfinished_password_start(data: bytes) -> int:
     backwards = data[: -_UNFINISHED_BYTES_MAX - 1 : -1]
     found = _UNBROKEN.match(backwards)
     last_word = len(data) - (found.end() if found else 0)
-    last_line = len(data) - len(backwards.partition(b"\n")[0])  # Quotes can enclose spaces.
-    starts = data.find(b":", last_word), data.find(b"assword=", last_line)
+    joined = backwards.replace(b"\n\\", b"  ")  # A backslash continues a command's line.
+    last_line = len(data) - len(joined.partition(b"\n")[0])
+    line = data[last_line:].lower()
+    starts = [last_line + line.find(mark) for mark in _LINE_MARKS if mark in line]
+    starts.append(data.find(b":", last_word))
     return min((start for start in starts if start >= 0), default=len(data))
 
 

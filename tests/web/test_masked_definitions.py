@@ -6,6 +6,7 @@ import json
 import pytest
 from click.testing import CliRunner
 
+from tests.support import url_passwords
 from tests.web.test_failures import site  # noqa: F401
 from tocsin import Job, Param
 from tocsin._specs.job_diff import difference_lines, history_lines
@@ -49,6 +50,16 @@ def test_a_diff_shows_only_that_a_secret_changed(shape):
     assert "hunter" not in "\n".join(history_lines(created))
 
 
+@pytest.mark.parametrize("form", url_passwords.FORMS)
+def test_a_diff_masks_what_logs_mask(form):
+    old, new = (
+        Job(name="j", handler="shell", payload=Job.json(command=form.format(password)))
+        for password in ("hunter1", "hunter2")
+    )
+    text = "\n".join(difference_lines(old, new))
+    assert (text.count("***changed***"), "hunter" in text) == (1, False)
+
+
 def test_names_of_secrets_and_other_values_stay_visible():
     payload = {
         "command": 'PGPASSWORD="$DB" psql postgres://u:${PW}@db --key-file=a',
@@ -57,6 +68,8 @@ def test_names_of_secrets_and_other_values_stay_visible():
     }
     job = Job(name="j", handler="shell", payload=json.dumps(payload, indent=1).encode())
     assert masked(job) == job
+    for command in 'mysql -p"$PW" shop', "curl -u a:$PW -H 'Authorization: Bearer ${KEY}'":
+        assert masked_command(command) == command
     assert masked_command("A=1 API_KEY=x run; B=2") == "A=1 API_KEY=*** run; B=2"
 
 

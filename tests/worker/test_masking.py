@@ -2,9 +2,11 @@
 
 import random
 import time
+from pathlib import Path
 from urllib.parse import quote, quote_plus
 
 import pytest
+from scripts import generate_secret_forms
 
 from tests.support import url_passwords
 from tocsin import Job, RetryPolicy
@@ -102,6 +104,11 @@ def test_masking_urls_takes_linear_time_and_holds_back_little(unit):
     masker.feed(text.encode())
     assert time.process_time() - began < 10
     assert len(masker.flush()) <= 2 * 4096  # A mask can be longer than its password.
+
+
+def test_the_javascript_worker_has_the_current_table():
+    copy = Path(__file__).parents[2] / "client/javascript/src/secret-forms.json"
+    assert copy.read_text() == generate_secret_forms.table() + "\n"
 
 
 async def test_a_urls_password_reaches_no_run():

@@ -5,6 +5,7 @@
 const fs = require('node:fs');
 const querystring = require('node:querystring');
 const { now } = require('./clock.js');
+const table = require('./secret-forms.json');
 
 /** @typedef {[start: number, end: number]} Span */
 
@@ -16,24 +17,11 @@ const UNFINISHED_BYTES_MAX = 4096; // of a password at the end of a write
 const CONTEXT_BYTES = 256; // of earlier writes, which can show that a password follows
 const REFRESH_MS = 100; // Reading process.env costs more than printing a line.
 
-// The Python worker has the same patterns, in _secret_names.py and _urls.py.
-const SECRET_NAME =
-  /(PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|CREDENTIAL|APIKEY|(^|_)KEY)S?[0-9]*(_|$)|(^|_)(PASS|SSHPASS|AUTH|DSN)$|_PWD$/;
-const OTHER_NAME =
-  /_(FILE|PATH|DIR|URL|URI|ENDPOINT|NAME|ID|PREFIX|TYPE|BACKEND)$|(PUBLIC|PRIMARY|SORT|PARTITION|ROUTING|CACHE|OBJECT|IDEMPOTENCY)_KEY$|FENCING_TOKEN$/;
-const SLASHES = String.raw`:\\?/\\?/`;
-const BREAKS = String.raw` \t\r\n\f\v"<>`;
-const PASSWORD_MARKS = ['://', ':\\/', 'assword=', '@tcp', '@unix(', '@/'];
-// Each pattern's groups are what precedes a password, and the password.
-const PASSWORDS = [
-  String.raw`(${SLASHES}[^${BREAKS}/:@[]*:)(?!\d+[/\\?,]|\\?/)` +
-    `((?:(?!${SLASHES})[^${BREAKS}@]){1,4096}(?:@[^${BREAKS}/?@]*(?=@)){0,64})@(?!sha256:)`,
-  String.raw`([?&;][Pp]assword=)([^${BREAKS}'&;\\]+)`,
-  String.raw`(\b[Pp]assword=\\?')(?![ \t\r\n\f\v])((?:[^'\\\n]|\\[^\n]){1,4096})`,
-  String.raw`(?<![\w?&;(]|, )([Pp]assword=)(?!\\')((?:[^ \t\r\n\f\v"'\\]|\\['\\]){1,4096})`,
-  String.raw`(?<![^${BREAKS}])([^${BREAKS}:]*:)(?!\\?/)([^${BREAKS}]{1,4096})` +
-    String.raw`(?:@(?:tcp[46]?|unix)\(|(?<![',=\x60([{])@/\w)`,
-].map((source) => new RegExp(source, 'g'));
+// The table is generated from the Python worker's _secret_forms.py, which explains it.
+const SECRET_NAME = new RegExp(table.secretVariable);
+const OTHER_NAME = new RegExp(table.otherVariable);
+const FORMS = table.forms.map(({ marks, pattern }) => ({ marks, pattern: new RegExp(pattern, 'dg') }));
+const LINE_MARKS = [...new Set(table.forms.flatMap(({ marks, spansWords }) => (spansWords ? marks : [])))];
 const UNLIKE_WORDS = /[a-z][A-Z]|[A-Za-z][0-9]|[0-9][A-Za-z]|[0-9]{8}/;
 
 /** The values to mask, in their escaped forms too. */
@@ -175,12 +163,9 @@ function secretsOf(name, value) {
 
 /** @type {(text: string) => Span[]} */
 function passwordSpans(text) {
-  if (!PASSWORD_MARKS.some((mark) => text.includes(mark))) return [];
-  return PASSWORDS.flatMap((pattern) =>
-    Array.from(text.matchAll(pattern), ({ index, 1: before, 2: password }) => {
-      const start = index + before.length;
-      return /** @type {Span} */ ([start, start + password.length]);
-    }),
+  const lowered = text.toLowerCase();
+  return FORMS.filter(({ marks }) => marks.some((mark) => lowered.includes(mark))).flatMap(({ pattern }) =>
+    Array.from(text.matchAll(pattern), ({ indices }) => /** @type {Span} */ (indices?.[1])),
   );
 }
 
@@ -212,10 +197,10 @@ function replace(text, spans, cut) {
  */
 function unfinishedStart(before, text, forms) {
   if (text.endsWith('\n')) return text.length;
-  const tail = (before + text).slice(-UNFINISHED_BYTES_MAX);
+  const tail = (before + text).slice(-UNFINISHED_BYTES_MAX).toLowerCase();
   const lastWord = Math.max(...[...' \t\r\n"<>'].map((each) => tail.lastIndexOf(each))) + 1;
-  const lastLine = tail.lastIndexOf('\n') + 1; // Quotes can enclose spaces.
-  const marks = [tail.indexOf(':', lastWord), tail.indexOf('assword=', lastLine), tail.length];
+  const lastLine = tail.replaceAll('\\\n', '  ').lastIndexOf('\n') + 1; // A backslash continues a command's line.
+  const marks = [tail.indexOf(':', lastWord), ...LINE_MARKS.map((mark) => tail.indexOf(mark, lastLine)), tail.length];
   const held = tail.length - Math.min(...marks.filter((at) => at >= 0));
   let start = Math.max(0, text.length - held);
   for (const form of forms) {

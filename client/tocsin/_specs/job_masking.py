@@ -1,6 +1,6 @@
 """Hides the secrets in two versions of a job, so that a diff shows only whether they changed.
 
-A secret is the password of a URL or connection string, or a value whose name marks it as secret:
+A secret is a password in one of the `_secret_forms`, or a value whose name marks it as secret:
 that of a variable, an argument, a parameter or a header. Masked jobs are only for display.
 """
 
