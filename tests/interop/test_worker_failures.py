@@ -34,6 +34,10 @@ const cycle = new Error('again');
 cycle.cause = cycle;
 module.exports = {
   cause() { throw new TypeError('fetch failed', { cause: new AggregateError([connect()]) }); },
+  async disposes() {
+    await using db = { async [Symbol.asyncDispose]() { throw new Error('rollback failed'); } };
+    throw new Error('card declined');
+  },
   long() { throw new Error('é'.repeat(5e6)); },
   cycle() { throw cycle; },
   bare() { throw Object.create(null); },
@@ -152,6 +156,10 @@ async def test_an_error_keeps_its_stack_and_causes_but_no_other_property(tmp_pat
         assert "Caused by: Error: refused\n    at connect" in attempt.details.traceback
         assert "hunter2" not in attempt.details.traceback
         assert (await site.event("failed", run.name))["traceback"] == attempt.details.traceback
+
+        attempt = await site.attempt(await site.start("disposes"))
+        assert attempt.error.message.endswith(": card declined: rollback failed")
+        assert "Caused by: Error: card declined\n    at " in attempt.details.traceback
 
         run = await (await site.start("long")).wait()
         assert "handlers.cjs" in (await site.client.get_run(run.name)).attempts[0].details.traceback

@@ -86,7 +86,10 @@ function uncertain({ kind, message, traceback }) {
 function withCauses(thrown) {
   const chain = new Set([thrown]);
   for (const each of chain) {
-    const causes = [each?.cause, ...(each instanceof AggregateError ? each.errors : [])];
+    const causes = [each?.cause];
+    if (each instanceof AggregateError) causes.push(...each.errors.slice(0, CAUSES_MAX));
+    // The handler threw `suppressed`, and then the clean-up of a `using` declaration threw `error`.
+    if (each instanceof SuppressedError) causes.push(each.suppressed, each.error);
     for (const cause of causes) {
       if (cause != null && chain.size < CAUSES_MAX) chain.add(cause);
     }
