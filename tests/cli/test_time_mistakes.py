@@ -8,6 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from click.testing import CliRunner
 
+from tocsin._specs.relative_times import parse_time
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.testing import Cluster
@@ -78,3 +79,12 @@ def test_cancelling_a_mistyped_key_says_that_nothing_was_found(tocsin):
     assert mistyped.stdout == "cancel requested for 0 runs\n"
     assert "shop/remind has no unfinished run with this key" in mistyped.stderr
     assert tocsin("run cancel shop/remind --key k").stderr == ""
+
+
+@pytest.mark.parametrize(
+    ("text", "day"),
+    [("today 24:00", 2), ("tomorrow 24:00", 3), ("Tomorrow at 24:00:00 UTC", 3), ("24:00", 2)],
+)
+def test_hour_24_is_the_end_of_its_day(text, day):
+    noon = datetime(2027, 3, 1, 12, tzinfo=UTC)
+    assert parse_time(text).resolve("UTC", noon) == datetime(2027, 3, day, tzinfo=UTC)

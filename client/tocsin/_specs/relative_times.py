@@ -60,7 +60,10 @@ def parse_time(text: str) -> datetime | RelativeTime:
         raise SpecError(
             f"{text!r} is not a time: write it like 09:00, tomorrow 09:00 or 2026-11-29T07:00:00Z"
         ) from None
-    return RelativeTime(found.replace(tzinfo=found.tzinfo or zone), _DAYS_AHEAD.get(day))
+    days_ahead = _DAYS_AHEAD.get(day)
+    if days_ahead is not None and clock.startswith("24"):
+        days_ahead += 1  # `fromisoformat` reads the day's end as 00:00.
+    return RelativeTime(found.replace(tzinfo=found.tzinfo or zone), days_ahead)
 
 
 def parse_past_time(text: str, option: str) -> datetime:
