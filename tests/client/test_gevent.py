@@ -47,3 +47,9 @@ def test_every_call_raises_an_error_that_names_the_http_api(run, imports):
 
 def test_calls_work_if_threads_stay_real(run):
     assert run(BLOCKING, options="thread=False, queue=False") == ["n1"]
+
+
+@pytest.mark.parametrize("options", ["thread=False", "thread=False, select=False"])
+def test_patched_queues_get_an_error_that_names_the_option(run, options):
+    lines = run(BLOCKING + ASYNC + WORKER, options=options)
+    assert ["patch_all(thread=False, queue=False)" in line for line in lines] == [True] * 3
