@@ -28,7 +28,7 @@ _NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
 _INTEGER = re.compile(r"[+-]?[0-9]{1,16}")
 _NUMBER = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
-_RUN_DAY = re.compile(r"(today|yesterday)(?: in (\S{1,64}))?")
+_RUN_DAY = re.compile(r"(today|yesterday)(?: in (\S{1,64}))?", re.IGNORECASE | re.ASCII)
 _NOT_TEXT = re.compile("[\x00\ud800-\udfff]")
 
 
@@ -101,7 +101,10 @@ class Param:
             names = ", ".join(each.lower() for each in ParamType if each is not ParamType.UNKNOWN)
             raise ValueError(f"type: got {_shown(self.type)}, expected one of {names}")
         object.__setattr__(self, "type", ParamType(name))
-        if self.default is not None and today_zone(self) is None:
+        if (zone := today_zone(self)) is not None:
+            word = str(self.default).partition(" ")[0].lower()
+            object.__setattr__(self, "default", f"{word} in {zone}" if zone else word)
+        elif self.default is not None:
             object.__setattr__(self, "default", self._converted("default", self.default))
         choices = tuple(self._converted("choices", each) for each in self.choices)
         object.__setattr__(self, "choices", choices)
@@ -122,7 +125,7 @@ class Param:
 
 
 def names_run_day(default: object) -> bool:
-    """Whether a default is `today` or `yesterday`, with or without a zone."""
+    """Whether a default is `today` or `yesterday` in any case, with or without a zone."""
     return isinstance(default, str) and _RUN_DAY.fullmatch(default) is not None
 
 

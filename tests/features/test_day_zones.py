@@ -153,3 +153,19 @@ async def test_an_audit_and_the_grid_use_each_jobs_days(billing):
     assert "2027-07-05 10:00:00Z" in audit
     grid = billing.tocsin(f"job grid berlin {FIFTH} -o json").stdout
     assert "2027-07-04T22:00:00Z" in grid
+
+
+async def test_the_word_for_a_day_can_have_any_case():
+    worker, got = Worker(app="shop"), []
+    text = {"type": "string", "default": "Today"}
+
+    @worker.job(params={"first": "YESTERDAY", "last": "Today In Asia/Tokyo", "title": text})
+    async def export(first, last, title):
+        got.append((first, last, title))
+
+    async with Cluster.embedded(nodes=1, now=BEFORE_EIGHT_IN_TOKYO) as cluster:
+        await worker.sync_async(cluster.client)
+        await cluster.serve(worker)
+        await cluster.client.trigger("export")
+        await cluster.advance("1s")
+    assert got == [("2027-01-23", "2027-01-25", "Today")]
