@@ -35,3 +35,24 @@ def test_a_celery_method_names_its_replacement(report, method, meant):
 def test_a_number_as_a_handler_option_is_refused_at_once(option, meant):
     with pytest.raises(TypeError, match=meant):
         Worker().handler(**{option: 3})(print)
+
+
+@pytest.mark.parametrize("options", [{"delay": "3d"}, {"key": "acme"}, {"request_id": "once"}])
+def test_a_copy_with_trigger_options_cannot_be_called(options):
+    worker, sent = Worker(app="shop"), []
+
+    @worker.job
+    def remind(customer: str):
+        sent.append(customer)
+
+    @worker.job
+    async def greet(customer: str):
+        sent.append(customer)
+
+    for job in remind, greet:
+        with pytest.raises(TypeError, match=rf"{job.__name__}\.using\(\w+=\.\.\.\)\.trigger\("):
+            job.using(**options)("acme")
+    assert sent == []
+    with Client("127.0.0.1:1") as client:
+        remind.using(client)("acme")
+    assert sent == ["acme"]

@@ -109,7 +109,10 @@ class JobFunction(Protocol[_P, _R_co]):
     def using(
         self, client: Client | AsyncClient | None = None, **options: Any
     ) -> JobFunction[_P, _R_co]:
-        """Returns a copy whose triggers use this client and these `Client.trigger` options."""
+        """Returns a copy whose triggers use this client and these `Client.trigger` options.
+
+        Calling a copy that has options raises `TypeError`, because only a trigger can use them.
+        """
 
     def as_job(self, name: str, /, **options: Any) -> Job:
         """Returns another job with the function's declared options, for `Client.apply_job`.
@@ -176,9 +179,15 @@ class Triggering:
         async def awaited(*args: Any, **kwargs: Any) -> Any:
             return await original(*args, **kwargs)
 
-        made = functools.wraps(original)(
-            awaited if inspect.iscoroutinefunction(original) else plain
-        )
+        def refused(*args: Any, **kwargs: Any) -> Any:
+            options = ", ".join(f"{name}=..." for name in self.options)
+            raise TypeError(
+                f"a direct call would run {original.__name__} here and now, and ignore the "
+                f"trigger's options: call {original.__name__}.using({options}).trigger(...)"
+            )
+
+        direct = awaited if inspect.iscoroutinefunction(original) else plain
+        made = functools.wraps(original)(refused if self.options else direct)
         for attribute in ("name", "as_job", "order_key", *_METHODS):
             setattr(made, attribute, getattr(self, attribute))
         for attribute in _TIMER_METHODS:
