@@ -3,13 +3,16 @@
 import multiprocessing
 import subprocess
 import sys
-from concurrent.futures import ProcessPoolExecutor
+import time
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from pathlib import Path
 
 import grpc  # noqa: F401 - programs may import it before Tocsin
 
 from tocsin import Worker
 
-worker = Worker([sys.argv[-1]])
+worker = Worker([sys.argv[-1]], capture_logging="--no-capture" not in sys.argv)
+shared_pool = ThreadPoolExecutor(1)
 
 
 def square(number):
@@ -41,6 +44,19 @@ def fails(ctx):
 @worker.handler(executor="process")
 def reads(ctx, fields):
     return [str(getattr(ctx, name)) for name in fields]
+
+
+@worker.handler
+def starts_the_pool(ctx):
+    shared_pool.submit(Path("started").touch).result()
+    while True:
+        ctx.check()
+        time.sleep(0.01)
+
+
+@worker.handler
+def uses_the_pool(ctx):
+    return shared_pool.submit(subprocess.call, ["true"]).result()
 
 
 if __name__ == "__main__":

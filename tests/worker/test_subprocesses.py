@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -26,6 +28,27 @@ async def test_process_pools_work(kit, capfd, handler, method, repeats):
             assert report.result == b"[0, 1, 16, 81]", report
         assert worker.process.poll() is None
     assert [line for line in capfd.readouterr().err.splitlines() if "leader" not in line] == []
+
+
+async def test_a_process_handlers_pools_leave_no_files(kit):
+    # A short path, because that of the fork server's socket has a limit.
+    with tempfile.TemporaryDirectory() as folder:
+        async with worker_process(kit, PROGRAM, env=os.environ | {"TMPDIR": folder}) as worker:
+            assert (await worker.call("in_process")).result == b"[0, 1, 16, 81]"
+            assert [name for name in os.listdir(folder) if name.startswith("pymp-")] == []
+
+
+@pytest.mark.parametrize("options", [[], ["--no-capture"]])
+async def test_a_shared_pool_outlives_the_attempt_whose_context_it_could_inherit(
+    kit, tmp_path, options
+):
+    program = "-X", "thread_inherit_context=1", PROGRAM, *options
+    async with worker_process(kit, *program, cwd=tmp_path) as worker:
+        run, token = worker.assign("starts_the_pool")
+        await kit.until((tmp_path / "started").exists)
+        worker.stream.send(cancel=worker_pb2.Cancel(lease={"run": run, "fencing_token": token}))
+        assert (await worker.stream.report(run, token)).cancelled
+        assert (await worker.call("uses_the_pool")).result == b"0"
 
 
 async def test_a_process_handler_reports_that_it_read_only_its_own_time(kit):

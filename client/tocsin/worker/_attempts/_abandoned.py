@@ -11,6 +11,7 @@ import contextlib
 import functools
 import logging
 import subprocess
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Collection
@@ -22,6 +23,7 @@ from tocsin._supervisor.tree import end_children
 from tocsin.errors import ControlFlow, LeaseLost
 from tocsin.worker._attempts._attempt import Attempt, WorkerServices
 from tocsin.worker._attempts._reports import Ended
+from tocsin.worker._capture import _helper_threads
 from tocsin.worker._capture._helper_threads import current_control, unfinished_call
 from tocsin.worker._capture._text import loggable
 
@@ -38,6 +40,8 @@ _endings: weakref.WeakKeyDictionary[Attempt, Future[None]] = weakref.WeakKeyDict
 @functools.cache
 def install() -> None:
     """Wraps the constructor, `wait` and `poll` of `Popen`, once per process."""
+    if sys.flags.thread_inherit_context:
+        _helper_threads.install()  # Otherwise a pool's subprocesses would have the wrong owner.
     create = subprocess.Popen.__init__
 
     @functools.wraps(create)

@@ -16,6 +16,7 @@ import itertools
 import os
 import pickle
 import select
+import shutil
 import socket
 import subprocess
 import sys
@@ -268,7 +269,18 @@ def main() -> None:
     # Threads and pools that the handler left open must not keep the attempt running.
     for child in multiprocessing.active_children():
         child.kill()
+    _remove_pool_files()
     os._exit(0)
+
+
+def _remove_pool_files() -> None:
+    """Removes the temporary folder of `multiprocessing`, which has its fork server's socket.
+
+    `os._exit` skips that module's finalizers. Running them all could block on a killed child.
+    """
+    settings = getattr(multiprocessing.current_process(), "_config", {})
+    if folder := settings.get("tempdir"):
+        shutil.rmtree(folder, ignore_errors=True)
 
 
 def _call(work: Work, pipe: Connection) -> None:

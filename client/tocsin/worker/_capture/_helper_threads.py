@@ -1,12 +1,16 @@
 """Links threads to the attempt that started them, so their log records reach its run log.
 
-Threads do not inherit context variables. `install` therefore wraps `Thread.start` and
+By default, threads do not inherit context variables. `install` therefore wraps `Thread.start` and
 `ThreadPoolExecutor.submit`. When a handler calls either, the wrapper records which attempt the
-thread belongs to. It does not change the thread's context variables, and does nothing outside an
-attempt. A stopped attempt's report also waits for the calls that it has submitted.
+thread belongs to. It does nothing outside an attempt. A stopped attempt's report also waits for the
+calls that it has submitted.
+
+Under `PYTHON_THREAD_INHERIT_CONTEXT=1`, a shared thread would belong for ever to the attempt that
+started it. It therefore starts with an empty context, as it does by default.
 """
 
 import concurrent.futures
+import contextvars
 import functools
 import threading
 import weakref
@@ -65,20 +69,27 @@ def install() -> None:
         # Do not tie a pool's thread, or one of the worker's own, to the attempt that starts it,
         # because it will work for other attempts later.
         is_shared = getattr(_local, "submitting", False) or thread.name.startswith("tocsin")
-        if not is_shared and (owner := _owner()) is not None:
+        if is_shared and current_control() is not None:
+            contextvars.Context().run(start, thread)
+            return
+        if (owner := _owner()) is not None:
             _owners[thread] = owner
         start(thread)
+
+    def submit_to_shared(*args: Any, **kwargs: Any) -> Any:
+        _local.submitting = True
+        try:
+            return submit(*args, **kwargs)
+        finally:
+            _local.submitting = False
 
     @functools.wraps(submit)
     def submit_for_attempt(pool: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
         if (owner := _owner()) is None or isinstance(pool, isolated):
-            return submit(pool, function, *args, **kwargs)
+            return submit_to_shared(pool, function, *args, **kwargs)
         call = _Call(owner)
-        _local.submitting = True
-        try:
-            future = submit(pool, functools.partial(_call_for, call, function), *args, **kwargs)
-        finally:
-            _local.submitting = False
+        owned = functools.partial(_call_for, call, function)
+        future = submit_to_shared(pool, owned, *args, **kwargs)
         _calls[future] = call
         future.add_done_callback(_calls.pop)
         return future
