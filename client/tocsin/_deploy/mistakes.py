@@ -6,7 +6,6 @@ warning. The cluster applies the same rule to the mistakes that it can see witho
 
 import re
 from dataclasses import dataclass, replace
-from datetime import date
 from typing import Any
 
 from tocsin._deploy.rollbacks import Rollbacks
@@ -41,11 +40,16 @@ def verdict(client: Client, document: Document, answer: Applied, rollbacks: Roll
 
 def _introduced(client: Client, document: Document, answer: Applied) -> list[Fault]:
     if not document.mistakes or not (answer.created or answer.changed):
-        return []
+        return list(filter(_is_only_in_code, document.mistakes))
     stored = None if answer.created else stored_job(client, document.name)
     if stored is None:
         return list(document.mistakes)
     return [each for each in document.mistakes if not _has(stored, each, answer.job)]
+
+
+def _is_only_in_code(fault: Fault) -> bool:
+    """A default of a function is not stored, so no job is known to have had its mistake."""
+    return fault.mistake == Mistake.FIXED_DATE and not fault.path
 
 
 def _has(stored: Job, fault: Fault, proposed: Job) -> bool:
@@ -55,19 +59,18 @@ def _has(stored: Job, fault: Fault, proposed: Job) -> bool:
             return BYPASSED_LABEL in stored.labels or stored.has_earlier_defaults
         case Mistake.FIXED_PARTS:  # The names can differ from one deploy to the next.
             return bool(stored.parts) and not isinstance(stored.parts, int) and not stored.is_listed
+        case Mistake.FIXED_DATE if _is_only_in_code(fault):
+            return False
         case Mistake.FIXED_DATE:  # So can the date.
-            default = _setting(stored, f"{fault.path}.default")
-            return _is_date(default) or _is_date(_setting(stored, fault.path))
+            return _form_of_date(stored, fault.path) == _form_of_date(proposed, fault.path)
         case _:
             return bool(_setting(stored, fault.path) == _setting(proposed, fault.path))
 
 
-def _is_date(value: object) -> bool:
-    try:
-        date.fromisoformat(str(value))
-    except ValueError:
-        return False
-    return True
+def _form_of_date(job: Job, path: str) -> str:
+    """A setting without the numbers in it, which another day would change."""
+    value = _setting(job, f"{path}.default" if path.startswith("params.") else path)
+    return re.sub(r"[0-9]+(\.[0-9]+)?", "0", str(value))
 
 
 def _setting(job: Job, path: str) -> Any:

@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from datetime import UTC, date, datetime, timedelta
+from datetime import timedelta
 from types import CodeType
 from typing import Any
 
@@ -88,7 +88,7 @@ def read(
         )
     payload = _payload(keys.pop("args", {}), parameters, faults)
     doubts: list[Fault] = []
-    params = _params(keys.pop("params", ()), parameters, faults, doubts)
+    params = _params(keys.pop("params", ()), parameters, faults)
     parsed = Parsed(_node(keys, line), faults, doubts)
     job = job_from(parsed, default_zone=tz)
     if problem := fixed_parts.warning(function, options.get("parts")):
@@ -179,9 +179,7 @@ def duration(key: str, value: object) -> timedelta:
         raise ValueError(f"{key}: {error}") from None
 
 
-def _params(
-    given: Any, parameters: Parameters, faults: list[Fault], warnings: list[Fault]
-) -> tuple[Param, ...]:
+def _params(given: Any, parameters: Parameters, faults: list[Fault]) -> tuple[Param, ...]:
     """Reads names, `Param` values or a job file's mapping. The signature fills in the rest."""
     if isinstance(given, list | tuple) and all(isinstance(each, Param | str) for each in given):
         objects = {each.name: each for each in given if isinstance(each, Param)}
@@ -191,20 +189,17 @@ def _params(
     if not isinstance(given, Mapping):
         faults.append(Fault("params", "expected a list of names or of Param, or a mapping"))
         return ()
-    declared, now = {}, datetime.now(UTC)
+    declared = {}
     for name, value in given.items():
         own = value if isinstance(value, Mapping) else {"default": value}
         declared[name] = {**parameters.declaration(name), **own}
         default = declared[name].get("default", ...)
         if names_run_day(default) and "type" not in own:
             declared[name].pop("type", None)  # The annotation only decides how the date arrives.
-        fix = f'for the day of each run, use params={{"{name}": "today"}}'
         if default is None and "default" not in own:
+            fix = f'for the day of each run, use params={{"{name}": "today"}}'
             hint = f"; {fix}" if str(declared[name].get("type")).lower() == "date" else ""
             faults.append(Fault(f"params.{name}", f"a parameter cannot default to None{hint}"))
-        elif isinstance(default, date) and default in (now.date(), now.astimezone().date()):
-            message = f"the default is stored as {default}, and does not change tomorrow; {fix}"
-            warnings.append(Fault(f"params.{name}", message, mistake=Mistake.FIXED_DATE))
     return job_params.read(declared, faults)
 
 

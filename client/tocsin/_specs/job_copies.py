@@ -2,12 +2,14 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from types import FrameType
 from typing import Any
 
 from tocsin._input.tree import matching_key
 from tocsin._owner_labels import APPLICATION, with_owner
 from tocsin._signature import is_declared
-from tocsin._specs import job_code, job_defaults
+from tocsin._specs import fixed_dates, job_code, job_defaults
+from tocsin._specs.origins import Site
 from tocsin.types import Job
 from tocsin.worker._declaring._declared import declared_name, param_values
 
@@ -24,7 +26,7 @@ class Template:
     namespace: str | None
     tz: str | None
 
-    def job(self, name: str, given: Mapping[str, Any]) -> Job:
+    def job(self, name: str, given: Mapping[str, Any], caller: FrameType) -> Job:
         declared = self.declaration.document
         if not isinstance(name, str):
             raise TypeError(f"expected the job's name, got {type(name).__name__}")
@@ -58,6 +60,7 @@ class Template:
         )
         job = replace(read.document.job, params=params)
         job_code.check_arguments(parameters, job)
+        fixed_dates.refuse_in_copy(job, given.get("args") or {}, Site.of(caller))
         return with_owner(job, APPLICATION)
 
 

@@ -44,7 +44,7 @@ from tocsin.worker._attempts._hooks import Hooks, check_hook
 from tocsin.worker._capture import _log_writer, _logging, _spool
 from tocsin.worker._capture._logs import FLUSH_S, Uploader
 from tocsin.worker._capture._secrets import Secrets
-from tocsin.worker._declaring import _decorators, _flask
+from tocsin.worker._declaring import _copies, _decorators, _flask
 from tocsin.worker._declaring._application import Application
 from tocsin.worker._garbage import Collector
 from tocsin.worker._link._recycling import Lifetime
@@ -553,6 +553,8 @@ class Worker(Application):
         if self._session is not None:
             raise RuntimeError("this worker is already running")
         self._load()
+        if problem := _copies.problem(self, self._modules):
+            raise ConfigError(problem)
         if not self._handlers:
             raise RuntimeError("this worker has no handlers: add one before starting it")
         if _process.importing.is_set():

@@ -20,14 +20,15 @@ from tocsin._signature import Parameters
 from tocsin.client._handlers import DEFAULT_QUEUE, declare
 from tocsin.errors import SyncError
 from tocsin.worker._attempts._attempt import Retry
-from tocsin.worker._declaring import _declared, _decorators, _flask
+from tocsin.worker._declaring import _copies, _declared, _decorators, _flask
 from tocsin.worker._declaring._declared import JobFunction
 from tocsin.worker._declaring._lazy_modules import LazyModules
 lazy from tocsin._deploy.code import Code
 lazy from tocsin._deploy.sync import sync
-lazy from tocsin._specs import job_code, job_copies, job_defaults
+lazy from tocsin._specs import fixed_dates, job_code, job_copies, job_defaults
 lazy from tocsin._specs.job_code import Declaration, with_bypassed_decorator
 lazy from tocsin._specs.job_defaults import check
+lazy from tocsin._specs.origins import Site
 lazy from tocsin.client import AsyncClient, Client, Endpoints
 lazy from tocsin.client._portal import BorrowedPortal
 lazy from tocsin.sync_report import SyncReport
@@ -81,6 +82,7 @@ class Application:
         self._namespace, self._tz = namespace, tz
         self._job_defaults = {**(job_defaults or {}), **({"queue": queue} if queue else {})}
         self._declarations: dict[str, Declaration] = {}
+        self._sites: dict[str, Site] = {}  # where each job got its options
         self._registered: dict[str, _Registered] = {}  # by handler name
         self._named_after_job: dict[str, set[str]] = {}  # the handlers that want each alias
         self._is_for_dev = False  # set by `tocsin dev`
@@ -135,9 +137,11 @@ class Application:
                 raise TypeError(f"the job has two names: {function!r} and {options['name']!r}")
             options["name"], function = function, None
 
+        site = Site.of(sys._getframe(1))
+
         def add(function: Callable[..., Any]) -> JobFunction[..., Any]:
             try:
-                return self._declare(_declared.undecorated(function), dict(options))
+                return self._declare(_declared.undecorated(function), dict(options), site)
             except Exception as error:
                 self._declaration_errors.append(f"a job could not be declared: {error}")
                 raise
@@ -194,11 +198,13 @@ class Application:
         errors = self._declaration_errors + [f"importing {name} failed" for name in failed]
         if errors:
             raise SyncError([*errors, *self._lazy_modules.failures(self._modules)])
+        if problem := _copies.problem(self, self._modules):
+            raise SyncError([problem])
         doubts = [*unloaded, *self._code_warnings()]
         code = Code(
             app=self.app,
             namespace=self._namespace,
-            declarations=list(map(self._with_decorators_checked, self._declarations.values())),
+            declarations=list(map(self._with_source_checked, self._declarations.values())),
             handlers=self._served_handlers(),
             aliases=self._aliases(),
             queues=self.queues,
@@ -285,7 +291,8 @@ class Application:
         ignored = _decorators.ignored(self._job_definitions.values())
         return [*ignored, *self._code_warnings(), *self._lazy_modules.failures(self._modules)]
 
-    def _with_decorators_checked(self, declaration: Declaration) -> Declaration:
+    def _with_source_checked(self, declaration: Declaration) -> Declaration:
+        declaration = fixed_dates.checked(declaration, self._sites[declaration.document.name])
         definition = self._job_definitions.get(declaration.document.name)
         if definition is None or definition.wrapper() is None:
             return declaration
@@ -316,7 +323,7 @@ class Application:
                 )
 
     def _declare(
-        self, function: Callable[..., Any], options: dict[str, Any]
+        self, function: Callable[..., Any], options: dict[str, Any], site: Site
     ) -> JobFunction[..., Any]:
         if not callable(function) or not hasattr(function, "__name__"):
             raise TypeError(f"a job needs a function, got {function!r}")
@@ -369,6 +376,7 @@ class Application:
                 "options; give this job its own handler='...'"
             )
         self._declarations[document.name] = declaration
+        self._sites[document.name] = site
         bare_name = document.name.partition("/")[2]
         could_be_renamed = _FUNCTION_LIKE.fullmatch(bare_name) and bare_name != function.__name__
         if self.app and has_default_handler and could_be_renamed:

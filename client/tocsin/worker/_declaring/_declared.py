@@ -6,10 +6,12 @@ import functools
 import inspect
 import json
 import re
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from inspect import Parameter
+from types import FrameType
 from typing import Any, ParamSpec, Protocol, TypeVar, cast
 
 from tocsin import _values
@@ -161,7 +163,7 @@ class Triggering:
     job_params: Sequence[Param]
     ordered_by: str
     default_client: _GetClient
-    build_job: Callable[[str, Mapping[str, Any]], Job]
+    build_job: Callable[[str, Mapping[str, Any], FrameType], Job]
     client: _AnyClient | None = None
     options: Mapping[str, Any] = field(default_factory=dict)
 
@@ -304,7 +306,7 @@ class Triggering:
         return await asyncio.to_thread(self.cancel, keys, **options)
 
     def as_job(self, name: str, /, **options: Any) -> Job:
-        return self.build_job(name, options)
+        return self.build_job(name, options, sys._getframe(1))
 
     def _run_name(self, run: str) -> str:
         if not isinstance(run, str):
