@@ -12,6 +12,11 @@ from tocsin_node.schedule import ZoneDatabase, installed_zones
 
 CLOCK_OFF = "its wall clock disagrees with the majority of nodes"
 ALONE = "no other node is fit to lead, so it remains leader"
+CLOCKS_JUMPED = (
+    "the wall clocks have jumped forward by a day or more, and cluster time has not followed; jobs"
+    " continue on the earlier date until you correct the clocks, or confirm the new date with"
+    " tocsin cluster clock trust NODE"
+)
 
 
 class NodeFitness:
@@ -59,6 +64,12 @@ class NodeFitness:
     def heard(self, cluster_ms: int) -> None:
         self._replica.clock.heard(cluster_ms)
 
+    def estimate_ms(self) -> int | None:
+        return self._replica.clock.estimate_ms()
+
+    def inherit(self, cluster_ms: int) -> None:
+        self._replica.clock.inherit(cluster_ms)
+
     def measured(self, node_id: str, *, wall_ms: int, round_trip_ms: int) -> None:
         self._replica.clock.measured(node_id, wall_ms=wall_ms, round_trip_ms=round_trip_ms)
 
@@ -87,6 +98,8 @@ class NodeFitness:
         clock = self._replica.clock
         skew_s = clock.max_skew_ms / 1_000
         majority, ahead_ms = clock.majority(), clock.ahead_ms()
+        if clock.awaits_confirmation:
+            return [CLOCKS_JUMPED]
         if not clock.is_known:
             return [
                 f"cluster time is not known: no majority of wall clocks agrees within {skew_s:g} s,"
@@ -100,7 +113,7 @@ class NodeFitness:
             ]
         if ahead_ms > clock.max_skew_ms:
             return [
-                f"cluster time is {ahead_ms / 1_000:g} s ahead of the majority's wall clocks and"
+                f"cluster time is over {skew_s:g} s ahead of the majority's wall clocks and"
                 " is paused until they catch up"
             ]
         return []

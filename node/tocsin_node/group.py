@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import Awaitable, Callable
 
+from tocsin._transport import dev_folder
 from tocsin_node.archive.archive import Archive
 from tocsin_node.clock import Clock, ClusterClock, HostClock
 from tocsin_node.config import Config
@@ -73,6 +74,8 @@ class RaftGroup:
                 clock or HostClock(),
                 node_id=node_id,
                 max_skew_ms=config.raft.max_clock_skew_ms,
+                # A laptop that sleeps pauses its virtual machines, and nobody watches for alarms.
+                follows_jumps=dev_folder.is_cluster(config.cluster_id, config.node_ids),
             )
         self.replica = Replica(config, clock)
         self.fitness = NodeFitness(self.replica, node_id, zones=zones)

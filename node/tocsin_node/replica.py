@@ -219,7 +219,7 @@ class Replica:
         """
         offset = self.state.sharding.index_offset  # the entry may raise it for later ones
         results = apply_payloads(self.state, index, stamp_ms, payloads)
-        self.clock.observe(self.state.time_ms, is_provisional=self.state.is_time_provisional)
+        self._observe_time()
         for key, release in self.state.changed_zones:
             keep_rules(key, release, self.state.zone_rules[key, release])
         if self._listeners:
@@ -236,6 +236,11 @@ class Replica:
                 )
             )
         return results
+
+    def _observe_time(self) -> None:
+        state = self.state
+        source = "" if state.base is None else state.base.source
+        self.clock.observe(state.time_ms, is_provisional=state.is_time_provisional, source=source)
 
     def capture(self) -> Captured:
         """Starts a snapshot of the state. The copy must finish before the next entry."""
@@ -258,7 +263,7 @@ class Replica:
         before, self.state = self.state, state
         for use in derived:
             use()
-        self.clock.observe(state.time_ms, is_provisional=state.is_time_provisional)
+        self._observe_time()
         for (key, release), data in state.zone_rules.items():
             keep_rules(key, release, data)
         self._notify(

@@ -17,6 +17,7 @@ from tocsin_node.clock.cluster_time import (
 
 T0 = 1_800_000_000_000  # the true time when the steady clock of the node says 0
 HOUR_MS = 3_600_000
+DAY_MS = 24 * HOUR_MS
 SKEW_MS = 1_000
 
 
@@ -318,3 +319,105 @@ def test_an_unknown_time_is_expected_to_step_to_the_upper_median(off):
     node.measure()
     assert node.lead() is Source.NONE
     assert node.time.step_target_ms(*node.own) == T0
+
+
+def leading(members):
+    node = Node({f"n{number}": 0 for number in range(1, members + 1)}, members=members)
+    node.measure()
+    node.lead()
+    node.run(2)
+    return node
+
+
+def jump(node, by_ms):
+    """Sets the clocks of the smallest majority, which has the leader only if that is alone."""
+    for name in list(node.off)[len(node.off) // 2 :]:
+        node.off[name] = by_ms
+
+
+@pytest.mark.parametrize("members", [1, 3, 5])
+@pytest.mark.parametrize("by_ms", [DAY_MS - 50, 24 * DAY_MS])
+def test_a_jump_of_a_day_is_not_followed_and_ends_when_it_is_corrected(members, by_ms):
+    node = leading(members)
+    jump(node, by_ms)
+    assert node.run(60)[-1] == node.true_ms
+    assert node.time.source is Source.UNCONFIRMED
+    assert not node.time.is_outlier("n1", *node.own)
+    assert node.time.step_target_ms(*node.own) is None
+    jump(node, 0)
+    assert node.run(2)[-1] == node.true_ms
+    assert node.time.source is Source.MAJORITY
+
+
+@pytest.mark.parametrize("members", [1, 3, 5])
+def test_a_jump_of_less_than_a_day_is_followed(members):
+    node = leading(members)
+    jump(node, 23 * HOUR_MS)
+    assert node.run(5)[-1] == node.true_ms + 23 * HOUR_MS
+
+
+@pytest.mark.parametrize("members", [1, 3, 5])
+def test_a_jump_is_followed_once_a_clock_that_made_it_is_trusted(members):
+    node = leading(members)
+    jump(node, 3 * DAY_MS)
+    node.run(5)
+    assert node.time.trust(f"n{members}", *node.own) == node.true_ms + 3 * DAY_MS
+    assert node.run(5)[-1] == node.true_ms + 3 * DAY_MS
+    assert node.time.source is Source.TRUSTED
+
+
+def test_trusting_a_clock_that_has_not_jumped_confirms_nothing():
+    node = leading(3)
+    jump(node, 3 * DAY_MS)
+    node.run(5)
+    assert node.time.trust("n1", *node.own) == node.true_ms
+    assert node.time.source is Source.UNCONFIRMED
+
+
+@pytest.mark.parametrize("members", [1, 3, 5])
+@pytest.mark.parametrize("is_deposed", [False, True])
+def test_a_suspension_is_no_jump(members, is_deposed):
+    node = leading(members)
+    if is_deposed:
+        node.time.follow(*node.own)
+    node.at_ms += 30 * DAY_MS
+    if is_deposed:
+        node.lead()
+    assert node.run(2)[-1] == node.true_ms
+    assert node.time.source is Source.MAJORITY
+
+
+@pytest.mark.parametrize("has_logged_jump", [False, True])
+def test_a_restart_follows_the_wall_clock_unless_the_log_has_a_jump(has_logged_jump):
+    node = Node({"n1": 30 * DAY_MS}, members=1)
+    node.time.observe(T0)
+    node.time.has_logged_jump = has_logged_jump
+    node.lead()
+    assert node.run(2)[-1] == node.true_ms + (0 if has_logged_jump else 30 * DAY_MS)
+
+
+def test_a_jump_during_hours_without_a_leader_is_not_followed():
+    node = leading(3)
+    node.time.follow(*node.own)
+    node.at_ms += 5 * HOUR_MS
+    jump(node, 3 * DAY_MS)
+    node.measure()
+    assert node.lead() is Source.UNCONFIRMED
+    assert node.run(5)[-1] == node.true_ms
+
+
+def test_a_leader_whose_machine_was_paused_follows_the_time_that_the_log_has_reached():
+    node = Node({"n1": 0, "n2": 0, "n3": 0})
+    node.time.heard(T0 - 3 * DAY_MS, node.at_ms)
+    node.time.observe(T0)
+    node.measure()
+    node.lead()
+    assert node.run(5)[-1] == node.true_ms
+
+
+def test_the_correction_of_a_date_in_the_past_is_no_jump():
+    node = leading(1)
+    jump(node, -400 * DAY_MS)
+    node.run(60)
+    jump(node, 0)
+    assert node.run(1)[-1] == node.true_ms

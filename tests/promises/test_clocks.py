@@ -1,6 +1,7 @@
 """Real nodes whose wall clocks are set by hours while they run, by a library loaded into them."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -9,10 +10,12 @@ import pytest
 from tests.cluster.test_survival import check_no_gap, job, succeeded
 from tests.support.cluster import SETTINGS, ProcessCluster
 from tocsin import AsyncClient, At, FailedPrecondition, Job
+from tocsin_node.fitness import CLOCKS_JUMPED
 from tocsin_node.verify.preload import FaultControl, build
 from tocsin_node.verify.scratch import Scratch
 
 SIX_HOURS_S = 6 * 3600
+DAY_S = 24 * 3600
 NODES = ("n1", "n2", "n3")
 
 
@@ -156,3 +159,54 @@ async def test_without_an_agreed_time_nothing_fires_until_somebody_says_whose_cl
             return len([run async for run in client.list_runs("default/due")]) == 1
 
         await bent.until("what was due is fired", fired)
+
+
+async def test_a_date_that_jumps_is_followed_only_once_it_is_confirmed(bent: Bent) -> None:
+    bent.start()
+    async with bent.client() as client:
+        await bent.leader(client)
+        bent.scratch.start_worker("w1", slots=4)
+        first = datetime.now(UTC).replace(microsecond=0)
+        await client.create_job(job(bent, "default/tick", first))
+        tomorrow = job(bent, "default/tomorrow", first + timedelta(days=1))
+        await client.create_job(replace(tomorrow, schedules=[At(first + timedelta(days=1))]))
+
+        def calls(name: str) -> int:
+            return sum(
+                effect.run.startswith(f"default/{name}/") for effect in bent.scratch.effects()
+            )
+
+        async def continues(*, has_jumped: bool) -> None:
+            async def has_noticed() -> bool:
+                alarms = (await client.cluster_status(await bent.leader(client))).alarms
+                return list(alarms) == [CLOCKS_JUMPED] * has_jumped
+
+            async def has_ticked() -> bool:
+                return calls("tick") >= before + 3
+
+            await bent.until(f"the alarm is {'on' if has_jumped else 'off'}", has_noticed)
+            before = calls("tick")
+            await bent.until("three more have run", has_ticked)
+
+        for days in 24, 0, 24:
+            for clock in bent.clocks.values():
+                clock.step_clock(days * DAY_S)
+            await continues(has_jumped=days > 0)
+        advice = bent.tocsin("doctor").stdout
+        assert ("check the date on each host" in advice, "NTP" in advice) == (True, False)
+        for node_id in NODES:
+            bent.scratch.kill(node_id)
+        for node_id in NODES:
+            bent.scratch.start_node(node_id)
+        bent.until_listening(*NODES)
+        await continues(has_jumped=True)
+        assert calls("tomorrow") == 0
+
+        await client.pause_job("default/tick")  # It would catch up on 24 days.
+        trusted = bent.tocsin("cluster", "clock", "trust", "n2")
+        assert trusted.returncode == 0, trusted.stderr
+
+        async def has_run() -> bool:
+            return calls("tomorrow") == 1
+
+        await bent.until("the job of the next day has run", has_run)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tocsin_node.raft._clock import EAGER_PERIOD_MS, FRESH_MS, PERIOD_MS, ClockPings, Fitness
-from tocsin_node.raft._frames import decode, encode
+from tocsin_node.raft._frames import LENGTH, decode, encode
 from tocsin_node.raft._prevote import DOUBT_TIMEOUTS, PreVote
 from tocsin_node.raft.errors import TransferFailed, TransferReason
 from tocsin_node.raft.members import Members
@@ -36,6 +36,7 @@ class FakeClock:
     reasons: list[str] = field(default_factory=list)
     doubted: set[str] = field(default_factory=set)
     heard_ms: list[int] = field(default_factory=list)
+    inherited_ms: list[int] = field(default_factory=list)
     seen: dict[str, tuple[int, int]] = field(default_factory=dict)
     asked: list[tuple[str, int | None, str]] = field(default_factory=list)
 
@@ -50,6 +51,12 @@ class FakeClock:
 
     def heard(self, cluster_ms: int) -> None:
         self.heard_ms.append(cluster_ms)
+
+    def estimate_ms(self) -> int | None:
+        return self.cluster_ms
+
+    def inherit(self, cluster_ms: int) -> None:
+        self.inherited_ms.append(cluster_ms)
 
     def measured(self, node_id: str, *, wall_ms: int, round_trip_ms: int) -> None:
         self.seen[node_id] = (wall_ms, round_trip_ms)
@@ -107,6 +114,15 @@ def test_members_are_asked_once_a_second_and_more_often_until_they_answer() -> N
     clock.steady_ms += PERIOD_MS
     made.tick()
     assert links.asked() == ["n2"]
+
+
+@pytest.mark.parametrize(("cluster_ms", "inherited_ms"), [(None, []), (77, [77])])
+def test_an_answer_has_cluster_time_if_that_is_known(cluster_ms, inherited_ms):
+    answered, ours = Links(), FakeClock()
+    pings(answered, FakeClock(cluster_ms=cluster_ms)).handle_ping(PEERS[0], {"sent": 0})
+    frame = encode(answered.sent[0][1])
+    pings(Links(), ours).handle_pong(PEERS[1], decode(frame[LENGTH.size :]))
+    assert ours.inherited_ms == inherited_ms
 
 
 def test_an_answer_tells_the_wall_time_and_fitness_and_how_long_it_took() -> None:

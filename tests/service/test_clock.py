@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
@@ -95,6 +96,16 @@ async def test_a_leader_whose_wall_clock_is_set_hands_over_and_time_goes_on(
         await until(lambda: all(state.base == states[0].base for state in states))
         assert states[0].base is not None
         assert states[0].base.source == "continued"
+
+
+@pytest.mark.parametrize(("cluster_id", "days"), [("dev", 3), ("test", 0)])
+async def test_only_a_development_node_follows_a_jump_by_itself(tmp_path, cluster_id, days):
+    async with running(replace(config(tmp_path), cluster_id=cluster_id)) as cluster:
+        clock = cluster.servers[await cluster.leader()].group.replica.clock
+        before_ms, clock.host = clock.now_ms(), WrongClock()
+        clock.host.off_ms = 72 * HOUR_MS
+        await until(lambda: clock.stepped_ms or clock.awaits_confirmation)
+        assert round((clock.now_ms() - before_ms) / (24 * HOUR_MS)) == days
 
 
 async def test_while_the_time_is_not_known_jobs_cannot_be_planned_and_the_rest_goes_on(

@@ -4,6 +4,7 @@ import sys
 
 import pytest
 
+from tests.service.test_clock import WrongClock
 from tests.support.api import DEADLINE_S, until
 from tests.support.shards import sharded
 from tocsin import Job
@@ -102,6 +103,23 @@ async def test_a_move_is_refused_while_a_cluster_time_stands_still(tmp_path, ahe
         for shard in ahead:
             (await cluster.leader(shard)).group.replica.clock.observe(later_ms)
         await assert_refused(client, f"cluster time of shard {ahead[0]} is .* ahead")
+
+
+async def test_shards_wait_for_the_confirmation_of_a_jump_and_follow_it_together(tmp_path):
+    async with sharded(tmp_path, 2) as cluster, cluster.client() as client:
+        await store_2_mib(cluster, client)
+        host = WrongClock()
+        host.off_ms = 3 * DAY_MS
+        clocks = [(await cluster.leader(shard)).group.replica.clock for shard in (0, 1)]
+        for clock in clocks:
+            clock.host = host
+        await until(lambda: all(clock.awaits_confirmation for clock in clocks))
+        await assert_refused(client, "cluster time of shard . is not known")
+        with pytest.raises(FailedPrecondition, match="the wall clocks have jumped"):
+            await client.add_shard()
+        await client.trust_clock("n1")
+        assert all(abs(clock.now_ms() - host.wall_ms()) < 1_000 for clock in clocks)
+        assert (await move(client, "big", 1)).state is MoveState.DONE
 
 
 async def test_namespaces_whose_first_write_was_lost_can_leave_their_shard(tmp_path):

@@ -224,7 +224,7 @@ def transfer(settings: Settings, /, *, node: str, shard: int | None) -> None:
 @cluster.group(short_help="Choose the clock to trust.")
 @global_options
 def clock() -> None:
-    """Choose the clock to trust when the nodes disagree.
+    """Choose the clock to trust when the nodes disagree, or confirm a jump of their clocks.
 
     \b
     Examples:
@@ -240,7 +240,10 @@ def trust(settings: Settings, node_id: str) -> None:
     """Use one node's wall clock as cluster time, until a majority of clocks agrees again.
 
     If the whole cluster restarts and no majority of its wall clocks agrees, no job fires until you
-    do this. Cluster time never moves backwards, even if the trusted clock is behind it.
+    do this. It also confirms a jump of the clocks by a day or more.
+
+    Check the node's date first. Cluster time never moves backwards, so a date in the future runs
+    work early, and then stops all schedules until that date.
 
     \b
     Examples:
@@ -390,6 +393,7 @@ def _clock_words(status: ClusterStatus) -> str:
         "continued": "continued from an earlier leader",
         "majority": "from the wall clocks of a majority",
         "trusted": f"from the clock of {_output.safe(status.trusted_node)}, trusted by an operator",
+        "unconfirmed": "continued from before the wall clocks jumped",
         "none": "unknown, so no job fires",
     }
     time = "-" if status.cluster_time is None else f"{status.cluster_time:%Y-%m-%dT%H:%M:%S.%f}"

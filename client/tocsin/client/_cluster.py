@@ -178,12 +178,15 @@ class ClusterCalls(ServiceCalls):
     async def trust_clock(self, node_id: str) -> datetime:
         """Uses one node's wall clock as cluster time when no majority of the clocks agrees.
 
+        It also confirms a jump of the clocks by a day or more, which cannot be undone.
+
         Returns:
             The current cluster time. It can be later than that clock, because it never goes back.
 
         Raises:
             NotFound: The node is not a member.
-            FailedPrecondition: A majority agrees, or the node's clock has not been measured.
+            FailedPrecondition: A majority agrees and has not jumped, or the node's clock has not
+                been measured.
         """
         request = cluster_pb2.TrustClockRequest(node_id=node_id)
         response = await self._pool.call(

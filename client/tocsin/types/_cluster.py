@@ -108,7 +108,8 @@ class ClusterStatus:
         rejoining: The node lost its data, and cannot vote until it has caught up.
         alert_count: The number of jobs that have an alert.
         dead_letter_count: The number of retained runs that ended as FAILED.
-        clock_source: The source of cluster time: `continued`, `majority`, `trusted` or `none`.
+        clock_source: The source of cluster time: `continued`, `majority`, `trusted`,
+            `unconfirmed` (the wall clocks have jumped) or `none`.
         trusted_node: The node whose wall clock is trusted, if any.
         tzdata_version: The time zone database release that the cluster uses.
         alarms: Conditions that need an operator.

@@ -502,8 +502,8 @@ class GetStatusResponse(_message.Message):
     """The node's operating system process ID."""
     clock_source: _builtins.str
     """The source of cluster time: `continued` (from the previous leader), `majority` (of the wall
-    clocks), `trusted` (set by TrustClock) or `none` (no jobs fire). A follower reports what the
-    latest leader logged.
+    clocks), `trusted` (set by TrustClock), `unconfirmed` (continued from before a jump of the wall
+    clocks) or `none` (no jobs fire). A follower reports what the latest leader logged.
     """
     trusted_node: _builtins.str
     """The node whose wall clock is trusted, if any."""

@@ -140,8 +140,9 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def TrustClock(self, request, context):
-        """Uses one node's wall clock as cluster time when no majority of the clocks agrees. Safe to
-        retry. Reasons: CLOCK_KNOWN (a majority agrees), NODE_NOT_FOUND, NODE_NOT_MEASURED.
+        """Uses one node's wall clock as cluster time when no majority of the clocks agrees, or to
+        confirm that they have jumped by a day or more. Safe to retry. Reasons: CLOCK_KNOWN (a majority
+        agrees, and has not jumped), NODE_NOT_FOUND, NODE_NOT_MEASURED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -42,8 +42,9 @@ class ClusterServiceStub:
     StreamSnapshot: _grpc.UnaryStreamMultiCallable[_cluster_pb2.StreamSnapshotRequest, _cluster_pb2.StreamSnapshotResponse]
     """Streams the called node's state as a backup file. It excludes entries after `applied_index`."""
     TrustClock: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TrustClockRequest, _cluster_pb2.TrustClockResponse]
-    """Uses one node's wall clock as cluster time when no majority of the clocks agrees. Safe to
-    retry. Reasons: CLOCK_KNOWN (a majority agrees), NODE_NOT_FOUND, NODE_NOT_MEASURED.
+    """Uses one node's wall clock as cluster time when no majority of the clocks agrees, or to
+    confirm that they have jumped by a day or more. Safe to retry. Reasons: CLOCK_KNOWN (a majority
+    agrees, and has not jumped), NODE_NOT_FOUND, NODE_NOT_MEASURED.
     """
     GetTzdata: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetTzdataRequest, _cluster_pb2.GetTzdataResponse]
     """Returns the time zone database release that the cluster uses, and the release on each member."""
@@ -95,8 +96,9 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     StreamSnapshot: _aio.UnaryStreamMultiCallable[_cluster_pb2.StreamSnapshotRequest, _cluster_pb2.StreamSnapshotResponse]  # type: ignore[assignment]
     """Streams the called node's state as a backup file. It excludes entries after `applied_index`."""
     TrustClock: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TrustClockRequest, _cluster_pb2.TrustClockResponse]  # type: ignore[assignment]
-    """Uses one node's wall clock as cluster time when no majority of the clocks agrees. Safe to
-    retry. Reasons: CLOCK_KNOWN (a majority agrees), NODE_NOT_FOUND, NODE_NOT_MEASURED.
+    """Uses one node's wall clock as cluster time when no majority of the clocks agrees, or to
+    confirm that they have jumped by a day or more. Safe to retry. Reasons: CLOCK_KNOWN (a majority
+    agrees, and has not jumped), NODE_NOT_FOUND, NODE_NOT_MEASURED.
     """
     GetTzdata: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetTzdataRequest, _cluster_pb2.GetTzdataResponse]  # type: ignore[assignment]
     """Returns the time zone database release that the cluster uses, and the release on each member."""
@@ -175,8 +177,9 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.TrustClockRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.TrustClockResponse, _abc.Awaitable[_cluster_pb2.TrustClockResponse]]:
-        """Uses one node's wall clock as cluster time when no majority of the clocks agrees. Safe to
-        retry. Reasons: CLOCK_KNOWN (a majority agrees), NODE_NOT_FOUND, NODE_NOT_MEASURED.
+        """Uses one node's wall clock as cluster time when no majority of the clocks agrees, or to
+        confirm that they have jumped by a day or more. Safe to retry. Reasons: CLOCK_KNOWN (a majority
+        agrees, and has not jumped), NODE_NOT_FOUND, NODE_NOT_MEASURED.
         """
 
     @_abc_1.abstractmethod

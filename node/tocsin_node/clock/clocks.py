@@ -38,9 +38,10 @@ class ClusterClock:
 
     While the log's time is provisional, a leader continues it on the monotonic clock, even if it
     has found a base. The step to that base is a log entry; see core/rules/recovery/provisional.py.
+    Time is provisional while it is unknown, and while a jump of the wall clocks is unconfirmed.
 
     Args:
-        node_id, members, max_skew_ms: see ClusterTime. A sole member follows its own wall clock.
+        node_id, members, max_skew_ms, follows_jumps: see ClusterTime.
     """
 
     def __init__(
@@ -50,10 +51,13 @@ class ClusterClock:
         node_id: str = "",
         members: int = 1,
         max_skew_ms: int = MAX_SKEW_MS,
+        follows_jumps: bool = False,
     ) -> None:
         self.host = host
         self.max_skew_ms = max_skew_ms
-        self._time = ClusterTime(node_id=node_id, members=members, max_skew_ms=max_skew_ms)
+        self._time = ClusterTime(
+            node_id=node_id, members=members, max_skew_ms=max_skew_ms, follows_jumps=follows_jumps
+        )
         self._provisional_offset_ms: int | None = None  # provisional minus monotonic time
         self._provisional_stamp_ms = 0  # the newest in the log
 
@@ -79,12 +83,19 @@ class ClusterClock:
     def is_known(self) -> bool:
         """False on a leader that has no time base, or has not yet logged the step to it."""
         if self._provisional_offset_ms is not None:
-            return not self._time.leads
+            return self._time.has_logged_jump or not self._time.leads
         return self._time.is_known
 
     def agreed_ms(self) -> int | None:
-        """The time by a leader's base, which it first tries to find; None without one."""
-        return self._time.heartbeat(*self._read())
+        """The time by a leader's base, which it first tries to find; None without an agreed one."""
+        time_ms = self._time.heartbeat(*self._read())
+        return None if self._time.source is Source.UNCONFIRMED else time_ms
+
+    @property
+    def awaits_confirmation(self) -> bool:
+        """Whether this leader's time, or the log's, has yet to settle a jump of the wall clocks."""
+        self._time.now(*self._read())
+        return self._time.source is Source.UNCONFIRMED or self._time.has_logged_jump
 
     @property
     def source(self) -> Source:
@@ -131,9 +142,14 @@ class ClusterClock:
     def set_voters(self, node_ids: tuple[str, ...]) -> None:
         self._time.set_voters(node_ids)
 
-    def observe(self, stamp_ms: int, *, is_provisional: bool = False) -> None:
-        """Records an entry's timestamp, so that cluster time never goes back before it."""
+    def observe(self, stamp_ms: int, *, is_provisional: bool = False, source: str = "") -> None:
+        """Records an entry's timestamp, so that cluster time never goes back before it.
+
+        Args:
+            source: the source of cluster time that the log names.
+        """
         self._time.observe(stamp_ms)
+        self._time.has_logged_jump = source == Source.UNCONFIRMED
         if not is_provisional:
             self._provisional_offset_ms = None
             return
@@ -145,6 +161,8 @@ class ClusterClock:
         if known_ms is None or is_from_other or offset_ms > known_ms:
             self._provisional_offset_ms = offset_ms
         self._provisional_stamp_ms = stamp_ms
+        if known_ms is None:
+            self._catch_up()
 
     def heartbeat_ms(self) -> int | None:
         """The cluster time that this leader sends in heartbeats; None without a time base."""
@@ -157,6 +175,14 @@ class ClusterClock:
         """Records the cluster time from a leader's heartbeat."""
         self._time.heard(cluster_ms, self.host.elapsed_ms())
 
+    def estimate_ms(self) -> int | None:
+        """As ClusterTime.estimate."""
+        return self._time.estimate(*self._read())
+
+    def inherit(self, cluster_ms: int) -> None:
+        """As ClusterTime.inherit."""
+        self._time.inherit(cluster_ms, self.host.elapsed_ms())
+
     def measured(self, node_id: str, *, wall_ms: int, round_trip_ms: int) -> None:
         """Records a member's wall time from a clock ping that has just returned."""
         at_ms = self.host.elapsed_ms()
@@ -165,7 +191,9 @@ class ClusterClock:
 
     def lead(self) -> Source:
         """Starts keeping time as the leader. Returns the source of the time base."""
-        return self._time.lead(*self._read())
+        source = self._time.lead(*self._read())
+        self._catch_up()
+        return source
 
     def follow(self) -> None:
         """This node does not lead any more."""
@@ -174,6 +202,16 @@ class ClusterClock:
     def trust(self, node_id: str) -> int:
         """As ClusterTime.trust."""
         return self._time.trust(node_id, *self._read())
+
+    def _catch_up(self) -> None:
+        """Keeps schedules punctual during a jump, although the log's newest entry may be old."""
+        known_ms = self._provisional_offset_ms
+        if known_ms is None or not self._time.leads:
+            return
+        at_ms, wall_ms = self._read()
+        now_ms = self._time.now(at_ms, wall_ms)
+        if self._time.source is Source.UNCONFIRMED:
+            self._provisional_offset_ms = max(known_ms, now_ms - at_ms)
 
     def _read(self) -> tuple[int, int]:
         return self.host.elapsed_ms(), self.host.wall_ms()
@@ -186,7 +224,7 @@ class SharedClock(ClusterClock):
     """
 
     def __init__(self, host: Clock) -> None:
-        super().__init__(host)
+        super().__init__(host, follows_jumps=True)
         self._newest_stamp_ms = 0
 
     @property
@@ -197,5 +235,5 @@ class SharedClock(ClusterClock):
     def now_ms(self) -> int:
         return max(self._newest_stamp_ms, self.host.wall_ms())
 
-    def observe(self, stamp_ms: int, *, is_provisional: bool = False) -> None:
+    def observe(self, stamp_ms: int, *, is_provisional: bool = False, source: str = "") -> None:
         self._newest_stamp_ms = max(self._newest_stamp_ms, stamp_ms)

@@ -11,12 +11,18 @@ While a majority agrees, its wall time (the lower median) corrects cluster time:
     behind by up to max_skew_ms   speeds up by a tenth of the error per second, and by at most 10 %
     behind by more                speeds up, then steps forward once new measurements have
                                   confirmed the error for 2 s; jobs fire late, never early
+    behind by a day or more       continues uncorrected, until an operator confirms the jump
     ahead by up to max_skew_ms    slows down in the same way
     ahead by more                 stands still until the majority has caught up
 
 So cluster time never goes back, and one wall clock that is wrong by hours has no effect. It is
 never more than `max_skew_ms` ahead of an agreeing majority, unless the log already holds later
-timestamps. A sole member is its own majority, and needs no confirmation.
+timestamps. A sole member is its own majority, and needs no new measurements.
+
+Because a step cannot be undone, a wrong date would run future work and then stop every schedule
+until that date. A jump is therefore judged against the monotonic clock. A suspension moves both
+clocks, and a cluster that restarts has nothing to compare with, so neither is a jump. The log
+records an unconfirmed jump, so that a restart does not confirm it.
 
 Instants are integer milliseconds. `at_ms` is on this node's monotonic clock, which includes
 suspension, and all others are UTC. An offset is wall time minus monotonic time.
@@ -40,6 +46,9 @@ SLEW_PERMILLE_MAX = 100
 SLEW_MS_MAX = 1_000
 # How long a majority must say that cluster time is behind before it is set forward.
 CONFIRM_MS = 2_000
+# The shortest step that needs an operator. It is just under a day, so that drift cannot let a date
+# pass that is wrong by exactly one.
+JUMP_MS = (24 * 60 - 1) * 60 * 1_000
 
 
 class Source(enum.StrEnum):
@@ -49,6 +58,7 @@ class Source(enum.StrEnum):
     CONTINUED = "continued"  # from the previous leader's last heartbeat
     MAJORITY = "majority"  # the wall time of a majority that agrees
     TRUSTED = "trusted"  # an operator said whose wall time is right
+    UNCONFIRMED = "unconfirmed"  # continued from before a jump of the majority's wall clocks
 
 
 @dataclass(frozen=True)
@@ -89,13 +99,18 @@ class ClusterTime:
         node_id: this node. Its wall clock counts like any other member's.
         members: how many members the cluster has, until `set_voters` is called.
         max_skew_ms: the largest difference at which wall clocks agree.
+        follows_jumps: whether to follow a jump without an operator.
     """
 
-    def __init__(self, *, node_id: str, members: int, max_skew_ms: int) -> None:
+    def __init__(
+        self, *, node_id: str, members: int, max_skew_ms: int, follows_jumps: bool = False
+    ) -> None:
         self.node_id = node_id
         self.source = Source.NONE
         self.trusted_node = ""  # with Source.TRUSTED
         self.stepped_ms = 0  # total of the forward steps while this node led
+        self.has_logged_jump = False  # whether the log's source is Source.UNCONFIRMED
+        self._follows_jumps = follows_jumps
         self._members = members
         self._voters: Collection[str] | None = None
         self._max_skew_ms = max_skew_ms
@@ -125,6 +140,11 @@ class ClusterTime:
         if not self._leads:
             self._last_heartbeat = (cluster_ms, at_ms)
 
+    def inherit(self, cluster_ms: int, at_ms: int) -> None:
+        """Takes a peer's `estimate`, if this node has had no heartbeat since it started."""
+        if self._last_heartbeat is None:
+            self.heard(cluster_ms, at_ms)
+
     def measured(self, node_id: str, sample: Sample) -> None:
         """Records a measurement of a peer's wall clock, unless it is too uncertain."""
         if sample.error_ms <= self._max_skew_ms // 2:
@@ -136,13 +156,10 @@ class ClusterTime:
         self._cached = None
         self.source, self.trusted_node = Source.NONE, ""
         self._behind_since_ms, self._cap = None, None
-        if (
-            self._last_heartbeat is not None
-            and at_ms - self._last_heartbeat[1] <= HEARTBEAT_AGE_MS_MAX
-        ):
-            self._set_base(
-                self._last_heartbeat[0] + at_ms - self._last_heartbeat[1], at_ms, Source.CONTINUED
-            )
+        if self.has_logged_jump:
+            self._await_confirmation(at_ms)
+        elif (continued_ms := self._continued_ms(at_ms)) is not None:
+            self._set_base(continued_ms, at_ms, Source.CONTINUED)
         self._adjust(at_ms, wall_ms)
         return self.source
 
@@ -161,13 +178,14 @@ class ClusterTime:
             NotMeasured: there is no fresh measurement of that member.
         """
         majority = self.majority(at_ms, wall_ms)
-        if majority is not None:
+        if majority is not None and not self._has_jumped(majority, at_ms):
             raise MajorityDisagrees(", ".join(majority.members))
         offset_ms = self._offsets(at_ms, wall_ms).get(node_id)
         if offset_ms is None:
             raise NotMeasured(node_id)
         self._set_base(offset_ms + at_ms, at_ms, Source.TRUSTED)
         self.trusted_node = node_id
+        self._adjust(at_ms, wall_ms)  # If that clock has not jumped, it confirms nothing.
         return self.now(at_ms, wall_ms)
 
     # Queries.
@@ -213,6 +231,10 @@ class ClusterTime:
         now_ms = self.now(at_ms, wall_ms)
         return now_ms if self._leads and self.source is not Source.NONE else None
 
+    def estimate(self, at_ms: int, wall_ms: int) -> int | None:
+        """Cluster time for a peer that has just started; None if it could not serve as a base."""
+        return self.heartbeat(at_ms, wall_ms) if self._leads else self._continued_ms(at_ms)
+
     def skew_ms(self, node_id: str, at_ms: int, wall_ms: int) -> int | None:
         """A member's wall time minus cluster time; None if it is not known."""
         offset_ms = self._offsets(at_ms, wall_ms).get(node_id)
@@ -238,13 +260,13 @@ class ClusterTime:
     def is_outlier(
         self, node_id: str, at_ms: int, wall_ms: int, *, claims_ms: int | None = None
     ) -> bool:
-        """Whether a member's wall clock disagrees with an agreeing majority.
+        """Whether a member's wall clock disagrees with an agreeing majority that has not jumped.
 
         Args:
             claims_ms: the wall time that the member reports; used if there is no measurement.
         """
         majority = self.majority(at_ms, wall_ms)
-        if majority is None or node_id in majority.members:
+        if majority is None or node_id in majority.members or self._has_jumped(majority, at_ms):
             return False
         offset_ms = self._offsets(at_ms, wall_ms).get(node_id)
         if offset_ms is None:
@@ -284,6 +306,37 @@ class ClusterTime:
             if at_ms - sample.at_ms <= FRESH_MS:
                 yield name, sample.offset_ms
 
+    def _continued_ms(self, at_ms: int) -> int | None:
+        """The last heartbeat plus the time since it arrived; None unless it is recent."""
+        if self._last_heartbeat is None:
+            return None
+        cluster_ms, heard_ms = self._last_heartbeat
+        age_ms = at_ms - heard_ms
+        return cluster_ms + age_ms if age_ms <= HEARTBEAT_AGE_MS_MAX else None
+
+    def _steady_ms(self, at_ms: int) -> int | None:
+        """Cluster time as far as it is known without a wall clock; None after a full restart."""
+        if self._leads and self.source is not Source.NONE:
+            return max(self._floor_ms, self._reading_us(at_ms) // 1_000)
+        if self._last_heartbeat is not None:
+            cluster_ms, heard_ms = self._last_heartbeat
+            return max(self._floor_ms, cluster_ms + at_ms - heard_ms)
+        return self._floor_ms if self.has_logged_jump else None
+
+    def _has_jumped(self, majority: Majority, at_ms: int) -> bool:
+        steady_ms = self._steady_ms(at_ms)
+        if steady_ms is None or self._follows_jumps:
+            return False
+        return majority.offset_ms + at_ms - steady_ms >= JUMP_MS
+
+    def _await_confirmation(self, at_ms: int) -> None:
+        """Continues cluster time without the wall clocks."""
+        steady_ms = self._steady_ms(at_ms)
+        assert steady_ms is not None, "a jump was found without a time to compare with"
+        self._set_base(steady_ms, at_ms, Source.UNCONFIRMED)
+        self.trusted_node = ""
+        self._cap = None
+
     def _set_base(self, time_ms: int, at_ms: int, source: Source) -> None:
         self._base_us, self._base_at_ms = time_ms * 1_000, at_ms
         self._slew_permille, self._behind_since_ms = 0, None
@@ -303,6 +356,9 @@ class ClusterTime:
     def _adjust(self, at_ms: int, wall_ms: int) -> None:
         """Rebases cluster time at this instant, and slews or steps it towards the majority."""
         majority = self.majority(at_ms, wall_ms)
+        if majority is not None and self._has_jumped(majority, at_ms):
+            self._await_confirmation(at_ms)
+            return
         if self.source is Source.NONE:
             if majority is None:
                 return
@@ -314,12 +370,14 @@ class ClusterTime:
         self._cap = Sample(majority.offset_ms + self._max_skew_ms, 0, at_ms)
         self._base_us, self._base_at_ms = self._reading_us(at_ms), at_ms
         error_ms = majority.offset_ms + at_ms - self._base_us // 1_000
+        # A jump that was corrected ends once cluster time has no step left to take.
+        source = Source.MAJORITY if self.source is Source.UNCONFIRMED else self.source
         if error_ms <= self._max_skew_ms:
-            self._behind_since_ms = None
+            self.source, self._behind_since_ms = source, None
         elif self._is_confirmed(majority, at_ms):
             # Time that the log's timestamps have already reached does not count as a step.
             self.stepped_ms += max(0, error_ms - max(0, self._floor_ms - self._base_us // 1_000))
-            self._set_base(majority.offset_ms + at_ms, at_ms, self.source)
+            self._set_base(majority.offset_ms + at_ms, at_ms, source)
             return
         slew = error_ms * 1_000 // HORIZON_MS
         self._slew_permille = max(-SLEW_PERMILLE_MAX, min(SLEW_PERMILLE_MAX, slew))

@@ -1,14 +1,13 @@
 """Records in the Raft log where cluster time comes from, and logs alarms about unfit nodes.
 
 A term's first entry names the source of cluster time. This loop records what changes afterwards: a
-majority of the nodes' clocks begins to agree, the time is set forward to match that majority, or an
-operator chooses one node's clock. cluster_time.py keeps the time, and fitness.py decides what is an
-alarm.
+majority of the nodes' clocks begins to agree, the time is set forward to match that majority, their
+clocks jump too far to follow, or an operator chooses one node's clock. cluster_time.py keeps the
+time, and fitness.py decides what is an alarm.
 """
 
 import logging
 
-from tocsin_node.clock.cluster_time import Source
 from tocsin_node.core.command import ClockBase
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.loop import LeaderLoop
@@ -52,12 +51,12 @@ class ClockKeeper(LeaderLoop):
 
     async def _pass(self) -> None:
         clock = self._replica.clock
-        clock.agreed_ms()  # reading the clock lets it choose a source of cluster time
+        agreed_ms = clock.agreed_ms()  # reading the clock lets it choose a source of cluster time
         now = (str(clock.source), clock.trusted_node, clock.stepped_ms)
         base = self._replica.state.base
         if base is not None and (*now[:2], self._logged[2]) == (base.source, base.node_id, now[2]):
             self._logged = now
-        must_step = self._replica.state.is_time_provisional and clock.source is not Source.NONE
+        must_step = self._replica.state.is_time_provisional and agreed_ms is not None
         if now != self._logged or must_step:
             source, node_id, stepped_ms = now
             forward_ms = stepped_ms - self._logged[2]

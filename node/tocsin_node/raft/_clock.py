@@ -36,6 +36,12 @@ class NodeClock(Protocol):
     def heard(self, cluster_ms: int) -> None:
         """Records the cluster time from a leader's heartbeat."""
 
+    def estimate_ms(self) -> int | None:
+        """The cluster time that any member sends with its wall time; None if it is unknown."""
+
+    def inherit(self, cluster_ms: int) -> None:
+        """Records a member's estimate, which a restarted node needs if it is elected at once."""
+
     def measured(self, node_id: str, *, wall_ms: int, round_trip_ms: int) -> None:
         """Records a member's wall time from its reply to a clock ping."""
 
@@ -116,17 +122,17 @@ class ClockPings:
 
     def handle_ping(self, node: Any, message: Message) -> None:
         fitness = self._fitness()
-        self._core.send(
-            node,
-            {
-                "type": "clock_pong",
-                "sent": message["sent"],
-                "wall": self._clock.wall_ms(),
-                "unfit": list(fitness.reasons),
-                "tzdata": fitness.tzdata,
-                "standbys": fitness.standbys,
-            },
-        )
+        pong = {
+            "type": "clock_pong",
+            "sent": message["sent"],
+            "wall": self._clock.wall_ms(),
+            "unfit": list(fitness.reasons),
+            "tzdata": fitness.tzdata,
+            "standbys": fitness.standbys,
+        }
+        if (cluster_ms := self._clock.estimate_ms()) is not None:
+            pong["clock"] = cluster_ms
+        self._core.send(node, pong)
 
     def handle_pong(self, node: Any, message: Message) -> None:
         now_ms = self._clock.elapsed_ms()
@@ -136,6 +142,8 @@ class ClockPings:
         fitness = Fitness(tuple(message["unfit"]), message["tzdata"], message.get("standbys", 0))
         self._answers[node.id] = Answer(fitness, now_ms)
         self._clock.measured(node.id, wall_ms=message["wall"], round_trip_ms=round_trip_ms)
+        if "clock" in message:
+            self._clock.inherit(message["clock"])
 
     def of(self, node: Any) -> Fitness | None:
         """A member's reported fitness; None if it has not replied within `FRESH_MS`."""

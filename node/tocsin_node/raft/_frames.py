@@ -268,6 +268,7 @@ class ClockPong(TypedDict):
     unfit: Annotated[list[ShortText], msgspec.Meta(max_length=16)]
     tzdata: ShortText
     standbys: NotRequired[Count]
+    clock: NotRequired[Count]  # cluster time, if the sender knows it
 
 
 _TYPES: Final[dict[int, tuple[str, Any]]] = {

@@ -5,10 +5,10 @@ from collections import defaultdict
 
 from tests.product_sim.checks.check import Check
 from tests.product_sim.model import ms
+from tests.scheduler_sim.clocks import MAX_SKEW_MS
 from tocsin import Snooze
 from tocsin.errors import TimedOut
 
-MAX_SKEW_MS = 200  # A second would hide most waits of a history.
 BACKOFF_SHARE_MIN = 0.9  # by jitter
 ENDS_A_WAIT = ("reschedule", "retry", "backfill", "repair", "delete")  # in the names of methods
 

@@ -9,21 +9,11 @@ from unittest import mock
 
 from tests.product_sim import checks, site
 from tests.product_sim.history import History
-from tests.product_sim.swarm.durations import MAX_SKEW_MS
 from tests.scheduler_sim import nodes
+from tests.scheduler_sim.clocks import WithClocks
 from tests.scheduler_sim.consensus import SlowEngine
-from tests.scheduler_sim.process import Host
-from tocsin_node.clock import ClusterClock
 
-PING_INTERVAL = 0.25
 ERRORS_MS = (5_000, 9 * 3_600_000)
-
-
-class WrongHost(Host):
-    error_ms = 0
-
-    def wall_ms(self):
-        return super().wall_ms() + self.error_ms
 
 
 class SteppingEngine(SlowEngine):
@@ -38,34 +28,10 @@ class SteppingEngine(SlowEngine):
             super()._append()
 
 
-class ClockedCluster(site.SecuredCluster):
-    """Stands in for the clock pings and heartbeats of the Raft layer."""
-
-    def __init__(self, sim):
-        self.hosts = {node_id: WrongHost(sim.world) for node_id in sim.config.node_ids}
-        super().__init__(sim)
-        self._ping()
-
+class ClockedCluster(WithClocks, site.SecuredCluster):
     def _build(self, node_id):
-        host = self.hosts[node_id]
-        clock = ClusterClock(host, node_id=node_id, members=3, max_skew_ms=MAX_SKEW_MS)
-        with (
-            mock.patch.object(nodes, "SharedClock", return_value=clock),
-            mock.patch.object(nodes.Node, "engine_type", SteppingEngine),
-        ):
+        with mock.patch.object(nodes.Node, "engine_type", SteppingEngine):
             return super()._build(node_id)
-
-    def _ping(self):
-        awake = [node for node in self.nodes.values() if not node.loop.frozen]
-        for node in awake:
-            clock = node.group.replica.clock
-            for peer in awake:
-                if peer is node:
-                    continue
-                clock.measured(peer.id, wall_ms=self.hosts[peer.id].wall_ms(), round_trip_ms=0)
-                if peer is self.leader and (time_ms := peer.group.replica.clock.heartbeat_ms()):
-                    clock.heard(time_ms)
-        self._sim.world.after(PING_INTERVAL, self._ping)
 
 
 class SteppedHistory(History):

@@ -21,9 +21,12 @@ ADVISED_MAX = 10  # queues
 
 CERTIFICATE_FIX = "copy valid files to the node; tocsin certs renew reissues them"
 _CLOCK_FIX = "run a time service such as NTP on every host"
+_JUMP_FIX = (
+    "check the date on each host: if it is wrong, correct it; only if it is right, run "
+    "tocsin cluster clock trust NODE, which cannot be undone"
+)
 _SETTINGS_FIX = "edit the cluster file, and restart the nodes one at a time"
 _ALARM_FIXES = {
-    "clock": _CLOCK_FIX,
     "tzdata": "run tocsin cluster tzdata plan, then tocsin cluster tzdata apply",
     "root_admins": "correct the node's cluster file, and run tocsin config validate",
     "limits": "reduce the named namespace's usage or give it a quota, or raise the limit",
@@ -89,9 +92,10 @@ def node(report: NodeDiagnostics, health: Health | None = None) -> Iterator[Find
         otherwise="valid, and not due for renewal",
         fix=CERTIFICATE_FIX,
     )
+    fixes = _ALARM_FIXES | {"clock": _clock_fix(health.best.clock_source if health else "")}
     for text, kind in alarms:
         if kind != "certificate" and not (stuck and kind == "replication"):
-            fix = _ALARM_FIXES.get(kind, "remove the named cause; the node's log has details")
+            fix = fixes.get(kind, "remove the named cause; the node's log has details")
             yield Finding("alarms", name, text, Level.FAILED, fix)
     if report.disk is not None:
         yield from disk(name, report.disk)
@@ -216,7 +220,7 @@ def shard(one: Shard, up: Container[str]) -> Iterator[Finding]:
     )
 
 
-def clocks(members: Sequence[Member], limit: timedelta) -> Iterator[Finding]:
+def clocks(members: Sequence[Member], limit: timedelta, source: str = "") -> Iterator[Finding]:
     for member in members:
         if (skew := member.clock_skew) is not None:
             yield graded(
@@ -225,8 +229,12 @@ def clocks(members: Sequence[Member], limit: timedelta) -> Iterator[Finding]:
                 f"skew {skew.total_seconds():+.3f} s; the limit is {limit.total_seconds():g} s",
                 fails=abs(skew) > limit,
                 warns=abs(skew) > limit / 2,
-                fix=_CLOCK_FIX,
+                fix=_clock_fix(source),
             )
+
+
+def _clock_fix(source: str) -> str:
+    return _JUMP_FIX if source == "unconfirmed" else _CLOCK_FIX
 
 
 def versions(

@@ -62,7 +62,7 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
     yield from _checks.versions(health.answers, reports if leader else ())
     if reports:
         limit = min(each.max_clock_skew for each in reports)
-        yield from _checks.clocks(health.best.members, limit)
+        yield from _checks.clocks(health.best.members, limit, health.best.clock_source)
     with ThreadPoolExecutor(1) as thread:  # The nodes take seconds to hash a large state.
         work = thread.submit(
             lambda: [*_survey_bindings(settings), *survey_work(settings)] if leader else []

@@ -23,7 +23,7 @@ class BeginTerm(Command, frozen=True, tag=1):
     limits: Limits
     # How the leader initialized cluster time: "continued" from the previous leader, from the wall
     # clocks of a "majority", from one node's clock that an operator declared "trusted", or "none"
-    # if it could not, in which case nothing fires.
+    # if it could not, in which case nothing fires. It is "unconfirmed" after a jump of the clocks.
     clock_source: str
     tzdata: str = ""  # the release of the leader's time zone database
     # Since when the cluster has had no leader; 0 if that was brief, or is unknown.

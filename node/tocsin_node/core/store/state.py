@@ -170,7 +170,7 @@ class State(FeatureState):
 
     @property
     def is_time_provisional(self) -> bool:
-        """Whether cluster time is unknown, and has yet to step; see recovery/provisional.py."""
+        """Whether cluster time has yet to step to an agreed time; see recovery/provisional.py."""
         return self.base is not None and self.base.provisional_since_ms is not None
 
     def job(self, name: str) -> Job | None:

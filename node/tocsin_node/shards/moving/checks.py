@@ -155,7 +155,7 @@ class MoveChecks:
         )
 
     async def _unknown_time(self, _: bool) -> str:
-        if self._replica.clock.is_known:
+        if self._replica.clock.is_known and not self._replica.clock.awaits_confirmation:
             return ""
         shard = self._replica.config.shard_id
         return f"the cluster time of shard {shard} is not known; see tocsin cluster status"

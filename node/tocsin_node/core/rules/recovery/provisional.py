@@ -5,6 +5,10 @@ last entry at the true rate, so it is behind by about the length of the outage, 
 as usual. One entry then steps to the agreed time. Everything that counts from a provisional instant
 moves by that step. Times that a user named, and waits from before the outage, stay.
 
+The same holds while a jump of the wall clocks is unconfirmed, because the clocks may be right, as
+after the pause of a virtual machine. Schedules continue then. If the clocks are corrected instead,
+the step has almost no length.
+
 Creation, start and end times also stay, because they identify run logs and order a run against
 restores and offboardings.
 """
@@ -22,6 +26,7 @@ from tocsin_node.core.store.state import State
 
 # Unless it has a `provisional_due_ms`, the due time of such a run counts from its creation.
 _DUE_FROM_CREATION = frozenset({Cause.TRIGGER, Cause.AFTER, Cause.EVENT})
+_UNCONFIRMED = "unconfirmed"  # `TimeBase.source` after a jump of the wall clocks
 
 
 class _TimeStep(NamedTuple):
@@ -39,13 +44,20 @@ class _TimeStep(NamedTuple):
 
 
 def begin(state: State) -> None:
-    """Makes cluster time provisional, if the leader has no source for it."""
+    """Makes cluster time provisional, if the leader has no source for it or may have to step."""
     if state.base is None or state.schema < schemas.PROVISIONAL_TIME:
         return
-    if restores.is_time_unknown(state) and not state.is_time_provisional:
+    may_step = restores.is_time_unknown(state) or awaits_confirmation(state)
+    if may_step and not state.is_time_provisional:
         state.base = replace(state.base, provisional_since_ms=state.time_ms)
         state.time_ms += 1  # No provisional instant may equal one from before the outage.
         restores.correct_time(state, state.time_ms)
+
+
+def awaits_confirmation(state: State) -> bool:
+    if state.base is None or state.schema < schemas.PROVISIONAL_IN_JUMPS:
+        return False
+    return state.base.source == _UNCONFIRMED
 
 
 def due_ms(state: State, delay_ms: int) -> int:

@@ -26,14 +26,14 @@ def separates(state: State, earlier_ms: int, later_ms: int) -> bool:
 
 
 def correct_time(state: State, stamp_ms: int) -> None:
-    """Dates a restore that was logged while cluster time was unknown, until it is known."""
+    """Dates a restore that was logged while cluster time was unknown or provisional."""
     base, restored = state.base, state.restored
-    if restored is None or base is None or base.source != _NO_CLOCK:
+    if restored is None or base is None:
         return
     if state.is_time_provisional:
         is_undated = base.time_ms <= time_ms(state)
     else:
-        is_undated = base.time_ms == time_ms(state)
+        is_undated = base.source == _NO_CLOCK and base.time_ms == time_ms(state)
     if is_undated and time_ms(state) < stamp_ms:
         state.restored = replace(restored, time_ms=stamp_ms)
 
