@@ -37,7 +37,7 @@ BUILT_BY_HAND = {
     types.WideChange,
     types.Dismissed,
     types.Reconciliation,
-    types.UndoneWork,
+    *(types.UndoneWork, types.FailureCauses, types.FailureCause, types.FailureExample),
     types.HandledJob,
 }
 each_type = pytest.mark.parametrize("kind", READ, ids=lambda kind: kind.__name__)

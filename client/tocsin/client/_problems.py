@@ -25,6 +25,7 @@ class ProblemCalls(ServiceCalls):
         *,
         skip_quiet: bool = False,
         rows_per_job: int = 0,
+        group_above: int = 0,
         stale_ok: bool = False,
     ) -> list[UndoneWork]:
         """Returns the work that is still undone, by job and then oldest first.
@@ -38,6 +39,9 @@ class ProblemCalls(ServiceCalls):
             skip_quiet: Leave out the rows that need no attention.
             rows_per_job: Return only this many rows of each job, and as many of its quiet rows.
                 At most 1,000. Default: all.
+            group_above: If a job has more failed rows than this, return one row that counts them
+                by cause. A row with more failed parts gets such counts too. At most 1,000.
+                Default: group nothing.
 
         Raises:
             NotFound: The job does not exist, or a bare name is neither a job nor a namespace with
@@ -54,6 +58,7 @@ class ProblemCalls(ServiceCalls):
             page_size=UNDONE_PAGE_SIZE,
             skip_quiet=skip_quiet,
             rows_per_job=rows_per_job,
+            group_above=group_above,
             stale_ok=stale_ok,
         )
         pages = self._pages(lambda s: s.jobs.ListUndone, request)

@@ -58,7 +58,7 @@ from tocsin.types._runs import (
 )
 from tocsin.types._recovery import HandledJob
 from tocsin.types._reconciling import ReconciledJob, Reconciliation
-from tocsin.types._undone import UndoneWork
+from tocsin.types._undone import FailureCause, FailureCauses, FailureExample, UndoneWork
 from tocsin.types._repairs import (
     Dismissal,
     Dismissed,
@@ -105,6 +105,9 @@ __all__ = [
     "Explanation",
     "ExplanationStep",
     "ExportPage",
+    "FailureCause",
+    "FailureCauses",
+    "FailureExample",
     "Fence",
     "Fire",
     "HandledJob",

@@ -7,6 +7,59 @@ from tocsin.diagnostics import Advice
 
 
 @dataclass(frozen=True, kw_only=True)
+class FailureExample:
+    """One of the failed runs or parts of a `FailureCause`.
+
+    Attributes:
+        run: The name of the run, or of the part's own run.
+        part: The part or host, if it is one.
+        nominal_time: The scheduled time. None for a triggered run.
+        key, arguments: As in `UndoneWork`.
+    """
+
+    run: str
+    part: str = ""
+    nominal_time: datetime | None = None
+    key: str = ""
+    arguments: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class FailureCause:
+    """The failures whose errors differ at most in IDs, numbers, and words of their own input.
+
+    Attributes:
+        error_kind: The kind of error, `cancelled`, or `unknown` for parts that are not stored.
+        error: The first and last line of their error. If they differ, `*` replaces each ID and
+            number. Empty for a viewer, who gets one cause for each kind of error.
+        run_count: The number of runs.
+        part_count: The number of parts or hosts.
+        examples: Up to 3 of them that are still stored.
+    """
+
+    error_kind: str
+    error: str = ""
+    run_count: int = 0
+    part_count: int = 0
+    examples: tuple[FailureExample, ...] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class FailureCauses:
+    """Failed runs and parts, counted by cause.
+
+    Attributes:
+        causes: Up to 10, the most frequent first.
+        other_cause_count: The number of further causes.
+        other_count: The number of their runs and parts.
+    """
+
+    causes: tuple[FailureCause, ...] = ()
+    other_cause_count: int = 0
+    other_count: int = 0
+
+
+@dataclass(frozen=True, kw_only=True)
 class UndoneWork:
     """A run, or consecutive times without one, whose work is not done. See `Client.list_undone`.
 
@@ -38,7 +91,13 @@ class UndoneWork:
         has_more: The job has later rows with the same `quiet`, which `rows_per_job` left out.
         key: The key of a triggered run, such as a timer. Empty for a viewer.
         holds_key: The run holds its `in_order` key, so no later run of that key starts.
-        waiting_count: With `holds_key`, the number of runs that wait behind it.
+        waiting_count: The number of runs that wait behind it: those of its key with `holds_key`,
+            or else, for a stuck run that has not started, the job's other due runs.
+        arguments: The arguments and parameters that its trigger gave, as up to 200 characters of
+            text. Empty for a viewer, and for a payload over 4 KiB.
+        by_cause: Set as `group_above` asks. If the row has no `run`, `count` is the number of rows
+            that it replaces.
+        followers: Up to 20 jobs that run `after` its success, and so have not run for it.
     """
 
     job: str
@@ -64,3 +123,6 @@ class UndoneWork:
     key: str = ""
     holds_key: bool = False
     waiting_count: int = 0
+    arguments: str = ""
+    by_cause: FailureCauses | None = None
+    followers: tuple[str, ...] = ()

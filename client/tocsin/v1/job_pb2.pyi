@@ -1657,6 +1657,7 @@ class ListUndoneRequest(_message.Message):
     SKIP_QUIET_FIELD_NUMBER: _builtins.int
     ONLY_QUIET_FIELD_NUMBER: _builtins.int
     ROWS_PER_JOB_FIELD_NUMBER: _builtins.int
+    GROUP_ABOVE_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, a job as `{namespace}/{job}`, or empty for all that the caller may view."""
     page_size: _builtins.int
@@ -1673,6 +1674,11 @@ class ListUndoneRequest(_message.Message):
     """List only this many rows of each job, its oldest, and as many of its quiet rows. At most 1,000.
     Default: all.
     """
+    group_above: _builtins.int
+    """If a job has more than this many `failed` rows, one row with `by_cause` replaces them, and comes
+    first. Rows that are quiet, being repaired or from before the upgrade stay. A row with more than
+    this many failed parts gets `by_cause` too. At most 1,000. Default: group nothing.
+    """
     def __init__(
         self,
         *,
@@ -1683,10 +1689,11 @@ class ListUndoneRequest(_message.Message):
         skip_quiet: _builtins.bool = ...,
         only_quiet: _builtins.bool = ...,
         rows_per_job: _builtins.int = ...,
+        group_above: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["only_quiet", b"only_quiet", "page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "rows_per_job", b"rows_per_job", "skip_quiet", b"skip_quiet", "stale_ok", b"stale_ok"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group_above", b"group_above", "only_quiet", b"only_quiet", "page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "rows_per_job", b"rows_per_job", "skip_quiet", b"skip_quiet", "stale_ok", b"stale_ok"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1747,6 +1754,9 @@ class UndoneWork(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     HOLDS_KEY_FIELD_NUMBER: _builtins.int
     WAITING_COUNT_FIELD_NUMBER: _builtins.int
+    ARGUMENTS_FIELD_NUMBER: _builtins.int
+    BY_CAUSE_FIELD_NUMBER: _builtins.int
+    FOLLOWERS_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job, as `{namespace}/{job}`."""
     kind: _builtins.str
@@ -1785,7 +1795,13 @@ class UndoneWork(_message.Message):
     holds_key: _builtins.bool
     """The run holds its `in_order` key, so no later run of that key starts."""
     waiting_count: _builtins.int
-    """With `holds_key`, the number of runs that wait behind it."""
+    """The number of runs that wait behind it: those of its key with `holds_key`, or else, for a stuck
+    run that has not started, the job's other due runs.
+    """
+    arguments: _builtins.str
+    """The arguments and parameters that its trigger gave, as up to 200 characters of text. Empty for a
+    payload over 4 KiB. It needs the operator role.
+    """
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The scheduled time. Unset for a triggered run."""
@@ -1818,6 +1834,14 @@ class UndoneWork(_message.Message):
     def stuck_for(self) -> _duration_pb2.Duration:
         """For a stuck run, the time since `since_time`, by the cluster's clock."""
 
+    @_builtins.property
+    def by_cause(self) -> Global___FailureCauses:
+        """Set as `group_above` asks. If the row has no `run`, `count` is the number of rows that it replaces."""
+
+    @_builtins.property
+    def followers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 20 jobs that run `after` its success, and so have not run for it."""
+
     def __init__(
         self,
         *,
@@ -1844,14 +1868,133 @@ class UndoneWork(_message.Message):
         key: _builtins.str = ...,
         holds_key: _builtins.bool = ...,
         waiting_count: _builtins.int = ...,
+        arguments: _builtins.str = ...,
+        by_cause: Global___FailureCauses | None = ...,
+        followers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "from_time", b"from_time", "nominal_time", b"nominal_time", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "by_cause", b"by_cause", "from_time", b"from_time", "nominal_time", b"nominal_time", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "has_more", b"has_more", "holds_key", b"holds_key", "job", b"job", "key", b"key", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time", "waiting_count", b"waiting_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "arguments", b"arguments", "before_upgrade", b"before_upgrade", "by_cause", b"by_cause", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "followers", b"followers", "from_time", b"from_time", "has_more", b"has_more", "holds_key", b"holds_key", "job", b"job", "key", b"key", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time", "waiting_count", b"waiting_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___UndoneWork: _TypeAlias = UndoneWork  # noqa: Y015
+
+@_typing.final
+class FailureCauses(_message.Message):
+    """Failures, counted by cause. A failure is a failed run without parts, or one unfinished part."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CAUSES_FIELD_NUMBER: _builtins.int
+    OTHER_CAUSE_COUNT_FIELD_NUMBER: _builtins.int
+    OTHER_COUNT_FIELD_NUMBER: _builtins.int
+    other_cause_count: _builtins.int
+    """The number of further causes."""
+    other_count: _builtins.int
+    """The number of their failures."""
+    @_builtins.property
+    def causes(self) -> _containers.RepeatedCompositeFieldContainer[Global___FailureCause]:
+        """Up to 10, the most frequent first."""
+
+    def __init__(
+        self,
+        *,
+        causes: _abc.Iterable[Global___FailureCause] | None = ...,
+        other_cause_count: _builtins.int = ...,
+        other_count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["causes", b"causes", "other_cause_count", b"other_cause_count", "other_count", b"other_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FailureCauses: _TypeAlias = FailureCauses  # noqa: Y015
+
+@_typing.final
+class FailureCause(_message.Message):
+    """The failures whose errors differ at most in IDs, numbers, and words of their own input. For a
+    caller without the operator role, all those with one kind of error.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_KIND_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    RUN_COUNT_FIELD_NUMBER: _builtins.int
+    PART_COUNT_FIELD_NUMBER: _builtins.int
+    EXAMPLES_FIELD_NUMBER: _builtins.int
+    error_kind: _builtins.str
+    """The kind of error, `cancelled`, or `unknown` for parts that are not stored."""
+    error: _builtins.str
+    """The first and last line of their error. If they differ, `*` replaces each ID and number. It needs
+    the operator role.
+    """
+    run_count: _builtins.int
+    """The number of runs."""
+    part_count: _builtins.int
+    """The number of parts or hosts."""
+    @_builtins.property
+    def examples(self) -> _containers.RepeatedCompositeFieldContainer[Global___FailureExample]:
+        """Up to 3 of them that are still stored."""
+
+    def __init__(
+        self,
+        *,
+        error_kind: _builtins.str = ...,
+        error: _builtins.str = ...,
+        run_count: _builtins.int = ...,
+        part_count: _builtins.int = ...,
+        examples: _abc.Iterable[Global___FailureExample] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "error_kind", b"error_kind", "examples", b"examples", "part_count", b"part_count", "run_count", b"run_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FailureCause: _TypeAlias = FailureCause  # noqa: Y015
+
+@_typing.final
+class FailureExample(_message.Message):
+    """One failed run or part."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
+    NOMINAL_TIME_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    ARGUMENTS_FIELD_NUMBER: _builtins.int
+    run: _builtins.str
+    """The name of the run, or of the part's own run."""
+    part: _builtins.str
+    """The part or host, if it is one."""
+    key: _builtins.str
+    """As `UndoneWork.key`."""
+    arguments: _builtins.str
+    """As `UndoneWork.arguments`."""
+    @_builtins.property
+    def nominal_time(self) -> _timestamp_pb2.Timestamp:
+        """The scheduled time. Unset for a triggered run."""
+
+    def __init__(
+        self,
+        *,
+        run: _builtins.str = ...,
+        part: _builtins.str = ...,
+        nominal_time: _timestamp_pb2.Timestamp | None = ...,
+        key: _builtins.str = ...,
+        arguments: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["nominal_time", b"nominal_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["arguments", b"arguments", "key", b"key", "nominal_time", b"nominal_time", "part", b"part", "run", b"run"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FailureExample: _TypeAlias = FailureExample  # noqa: Y015
 
 @_typing.final
 class ReconcileRunsRequest(_message.Message):
@@ -2636,11 +2779,32 @@ Global___GetJobRequest: _TypeAlias = GetJobRequest  # noqa: Y015
 class GetJobResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class DismissedKeysEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     JOB_FIELD_NUMBER: _builtins.int
     DEPENDANTS_FIELD_NUMBER: _builtins.int
     SUBSCRIBERS_FIELD_NUMBER: _builtins.int
     SINGLE_HOST_FIELD_NUMBER: _builtins.int
     DISMISSALS_FIELD_NUMBER: _builtins.int
+    DISMISSED_KEYS_FIELD_NUMBER: _builtins.int
     single_host: _builtins.str
     """The host of all the workers that can run the job. Empty if they are on several, if there is no
     worker, or if a host is unknown. Also empty for a job that expects no run or has `each_host`, for
@@ -2662,6 +2826,10 @@ class GetJobResponse(_message.Message):
     def dismissals(self) -> _containers.RepeatedCompositeFieldContainer[_run_pb2.DismissalRecord]:
         """The job's last 10 dismissals, newest first."""
 
+    @_builtins.property
+    def dismissed_keys(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """By run, the keys of the runs in `dismissals` that are still stored. It needs the operator role."""
+
     def __init__(
         self,
         *,
@@ -2670,10 +2838,11 @@ class GetJobResponse(_message.Message):
         subscribers: Global___Subscribers | None = ...,
         single_host: _builtins.str = ...,
         dismissals: _abc.Iterable[_run_pb2.DismissalRecord] | None = ...,
+        dismissed_keys: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "subscribers", b"subscribers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependants", b"dependants", "dismissals", b"dismissals", "job", b"job", "single_host", b"single_host", "subscribers", b"subscribers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependants", b"dependants", "dismissals", b"dismissals", "dismissed_keys", b"dismissed_keys", "job", b"job", "single_host", b"single_host", "subscribers", b"subscribers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -621,8 +621,11 @@ class GetTimelineResponse(_message.Message):
         RANGE_FIELD_NUMBER: _builtins.int
         RUN_FIELD_NUMBER: _builtins.int
         RESULT_FIELD_NUMBER: _builtins.int
+        DISMISSED_FIELD_NUMBER: _builtins.int
         result: _run_pb2.RunState.ValueType
         """For a single occurrence, as `Explanation.result`."""
+        dismissed: _builtins.bool
+        """For a single occurrence, it did not succeed and a person has dismissed it."""
         @_builtins.property
         def range(self) -> _job_pb2.OccurrenceRange:
             """Its nominal times and their outcome."""
@@ -637,10 +640,11 @@ class GetTimelineResponse(_message.Message):
             range: _job_pb2.OccurrenceRange | None = ...,
             run: Global___RunSummary | None = ...,
             result: _run_pb2.RunState.ValueType = ...,
+            dismissed: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["range", b"range", "run", b"run"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["range", b"range", "result", b"result", "run", b"run"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["dismissed", b"dismissed", "range", b"range", "result", b"result", "run", b"run"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -697,7 +697,9 @@ class Run(_message.Message):
     dismissed: _builtins.bool
     """A person has dismissed it. Only a retry of this one run, with `even_if_dismissed`, starts it again."""
     undone: _builtins.bool
-    """Its work is on the list of undone work, not counting that it may be stuck. Only GetRun sets it."""
+    """Its work is on the list of undone work, not counting that it may be stuck. GetRun sets it,
+    and ListRuns for failed and cancelled parts.
+    """
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The occurrence's nominal time, in whole seconds. Unset for a triggered run. A run that

@@ -49,3 +49,28 @@ async def test_only_operators_see_the_key_of_a_row(teams):
     for role, key in ("operator", "trial-7"), ("viewer", ""):
         user = await teams.user(f"{role}:red")
         assert [row.key for row in (await user.call("ListUndone", parent="red")).work] == [key]
+
+
+async def test_only_operators_get_the_errors_and_arguments_of_causes(teams):
+    for name in "red/a", "red/b", "blue/idle":
+        await teams.root.create(name, retry_policy={"max_attempts": 1})
+    session = await teams.root.work("red")
+    for name in "red/a", "red/b":
+        for number, message in enumerate(["secret 1", "secret 2", "other secret"]):
+            await teams.root.trigger(name, key=f"secret-{number}", args='{"to":"secret"}')
+            error = {"kind": "declined", "message": message}
+            await session.report(items=[{"lease": await session.lease(), "error": error}])
+
+    operator = await teams.user("operator:red", "viewer:blue")
+    first = await operator.call("ListUndone", group_above=2, page_size=1)
+    second = await operator.call("ListUndone", group_above=2, page_token=first.next_page_token)
+    assert [row.job for row in (*first.work, *second.work)] == ["red/a", "red/b"]
+    common, rare = second.work[0].by_cause.causes
+    assert (common.error, common.run_count, rare.error) == ("secret *", 2, "other secret")
+    assert (rare.examples[0].key, rare.examples[0].arguments) == ("secret-2", '{"to":"secret"}')
+
+    viewer = await teams.user("viewer:red", "operator:blue")
+    grouped = await viewer.call("ListUndone", group_above=2)
+    (cause,) = grouped.work[0].by_cause.causes
+    assert (cause.error_kind, cause.run_count) == ("declined", 3)
+    assert "secret" not in f"{grouped} {await viewer.call('ListUndone')}"

@@ -52,7 +52,8 @@ def list_(
     NAMESPACE may also be one job, as billing/report, or as report if you see no such namespace.
 
     With --undone, it lists the runs and times that failed, are stuck, or were cancelled or skipped,
-    until they succeed or are dismissed.
+    until they succeed or are dismissed. Over 20 failures of a job appear as a count for each cause;
+    -o wide lists each one.
 
     \b
     Examples:
@@ -71,7 +72,11 @@ def list_(
             parent = client._namespace_or_job(namespace, stale_ok=stale)
 
         def show_undone() -> None:
-            rows = client.list_undone(parent if "/" in parent else f"{parent}/", stale_ok=stale)
+            rows = client.list_undone(
+                parent if "/" in parent else f"{parent}/",
+                group_above=undone.GROUP_ABOVE if settings.output == "table" else 0,
+                stale_ok=stale,
+            )
             if parent and "/" not in parent and not rows:
                 check_namespace(client, parent, stale=stale)
             undone.show(settings, rows)

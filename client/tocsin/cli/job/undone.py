@@ -2,7 +2,10 @@
 
 from collections.abc import Iterator, Sequence
 
+import click
+
 from tocsin import _advice
+from tocsin._display import shorten
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _output
 from tocsin.cli._json import as_json
@@ -10,21 +13,29 @@ from tocsin.cli._options import Settings
 from tocsin.cli._output import Column
 from tocsin.cli.job.dismiss import shown_parts, shown_work
 from tocsin.diagnostics import Advice
-from tocsin.types import Job, UndoneWork
+from tocsin.types import FailureCause, FailureCauses, FailureExample, Job, UndoneWork
 lazy from tocsin.client import Client
 
 ROWS_SHOWN = 5  # by `job get`
 NOTES_SHOWN = 5
+GROUP_ABOVE = 20  # failures of a job, in the table of `job list`
+ARGUMENTS_CHARS = 60  # in that table
 
 
 def show(settings: Settings, rows: Sequence[UndoneWork]) -> None:
+    def shown_arguments(row: UndoneWork) -> str:
+        is_wide = settings.output == "wide"
+        return (row.arguments if is_wide else shorten(row.arguments, ARGUMENTS_CHARS)) or "-"
+
+    arguments = Column("ARGUMENTS", shown_arguments)
     _output.show_list(
         settings,
         rows,
         [
             Column("JOB", lambda row: row.job),
-            Column("WORK", shown_work),
+            Column("WORK", _work),
             Column("PARTS", lambda row: shown_parts(row) or "-"),
+            *([arguments] if any(row.arguments for row in rows) else []),
             Column("WHY", _why),
             Column("RUN", lambda row: row.run or "-", wide=True),
             Column("SINCE", lambda row: shown_instant(row.since_time), wide=True),
@@ -35,11 +46,47 @@ def show(settings: Settings, rows: Sequence[UndoneWork]) -> None:
         empty="no undone work",
     )
     if settings.output == "table":
+        for row in rows:
+            if row.by_cause is not None:
+                _show_causes(row, row.by_cause)
         notes = list(_notes([row for row in rows if not row.quiet] or rows))
         for text in notes[:NOTES_SHOWN]:
             _output.note(text)
         if len(notes) > NOTES_SHOWN:
             _output.note("-o wide shows what to do about each row")
+
+
+def _is_summary(row: UndoneWork) -> bool:
+    return row.by_cause is not None and not row.run
+
+
+def _work(row: UndoneWork) -> str:
+    return _advice.counted(row.count, "run") if _is_summary(row) else shown_work(row)
+
+
+def _show_causes(row: UndoneWork, found: FailureCauses) -> None:
+    lines = ["", f"{row.job}, {_work(row)}, by cause:"]
+    for cause in found.causes:
+        error = f"{cause.error_kind}: {cause.error}" if cause.error else cause.error_kind
+        lines.append(f"  {_counts(cause)}: {error}")
+        lines += (f"    {_example(each)}" for each in cause.examples)
+    if found.other_count:
+        others = _advice.counted(found.other_cause_count, "other cause")
+        lines.append(f"  {found.other_count:,} more, with {others}")
+    for line in lines:
+        click.echo(_output.safe(line))
+    if _is_summary(row):
+        _output.note(f"to list each run: {_advice.listing(row.job)} -o wide")
+
+
+def _counts(cause: FailureCause) -> str:
+    counts = (cause.run_count, "run"), (cause.part_count, "part")
+    return " and ".join(_advice.counted(count, noun) for count, noun in counts if count)
+
+
+def _example(example: FailureExample) -> str:
+    words = example.run.rpartition("/")[2], example.key, example.arguments
+    return "  ".join(filter(None, words))
 
 
 def _notes(rows: Sequence[UndoneWork]) -> Iterator[str]:
@@ -83,6 +130,8 @@ def _why(row: UndoneWork) -> str:
     text = f"{row.kind}: {detail}" if (detail := row.error or row.reason) else row.kind
     if row.kind == "stuck" and row.stuck_for is not None:
         text = f"stuck for {shown_elapsed(row.stuck_for)}"
+    elif _is_summary(row):
+        text = "failed; the causes follow"
     elif row.kind == "removed":
         text = row.reason
     quiet = "before the upgrade" if row.before_upgrade else "quiet"

@@ -4,15 +4,16 @@ import re
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Iterable
 from heapq import nsmallest
-from itertools import chain
+from itertools import chain, islice
 
 from tocsin.diagnostics import Advice
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import CHILD_MARK, LISTING, Attempt, Job, Run, namespace_of
+from tocsin_node.core.model import CHILD_MARK, LISTING, Attempt, Condition, Job, Run, namespace_of
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Kind
@@ -23,6 +24,7 @@ from tocsin_node.planning.causes import Causes
 from tocsin_node.planning.undone import Row
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.service import _run_input
 from tocsin_node.service._convert import advice_proto, put_time
 from tocsin_node.service._lookup import require_job
 from tocsin_node.service._pages import (
@@ -38,13 +40,16 @@ from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.job_scope import JobScope
+from tocsin_node.service.problems import by_cause
 
 PARTS_SHOWN = 100
+FOLLOWERS_SHOWN = 20
 ERROR_CHARS_MAX = 200
 ROWS_PER_JOB_MAX = 1_000
 WAITING_ROWS_MAX = 1_000  # of one job's waiting runs that nothing will start
 
 _POSITION = re.compile(r"(?P<job>\S+) (?P<time_ms>[0-9]{20}) (?P<run>\S*) ")
+_BEFORE_SUCCESS = Kind.FAILED, Kind.FAILING, Kind.CANCELLED, Kind.STUCK
 _REASONS = {
     Why.RUNNING: "it has run for too long",
     Why.RETRYING: "it keeps failing",
@@ -62,6 +67,7 @@ class UndoneList(ServiceBase):
     ) -> None:
         super().__init__(replica)
         self._slices, self._serving, self._names = slices, serving, names
+        self._patterns = by_cause.Patterns()
 
     async def ListUndone(  # noqa: N802
         self, request: job_pb2.ListUndoneRequest, context: CallContext
@@ -71,6 +77,8 @@ class UndoneList(ServiceBase):
         size = admission.page_size(request.page_size, faults)
         if not 0 <= request.rows_per_job <= ROWS_PER_JOB_MAX:
             faults.add("rows_per_job", f"expected 0 to {ROWS_PER_JOB_MAX}")
+        if not 0 <= request.group_above <= ROWS_PER_JOB_MAX:
+            faults.add("group_above", f"expected 0 to {ROWS_PER_JOB_MAX}")
         if request.only_quiet and request.skip_quiet:
             faults.add("only_quiet", "it cannot be combined with skip_quiet")
         faults.refuse_if_any()
@@ -78,7 +86,8 @@ class UndoneList(ServiceBase):
         await self._fresh(request.stale_ok, context)
         state, caller, pace = self._replica.state, context.caller, self._slices.begin()
         now_ms = self._replica.clock.now_ms()
-        reader = Reader(state, now_ms, self._serving, caller, pace)
+        grouping = by_cause.Grouping(state, caller, pace, self._patterns, above=request.group_above)
+        reader = Reader(state, now_ms, self._serving, caller, pace, grouping=grouping)
         if parent.job:
             jobs = _only(require_job(state, parent.job).name)
         else:
@@ -89,6 +98,7 @@ class UndoneList(ServiceBase):
             async for row, has_more in _selected(reader, names, request, after, most=size + 1):
                 work = _message(state, row, caller)
                 work.has_more = has_more
+                await grouping.put_causes(work, row)
                 if row.kind is Kind.STUCK:
                     work.stuck_for.FromMilliseconds(max(0, now_ms - row.time_ms))
                 if not page.takes(work.ByteSize()):
@@ -140,7 +150,8 @@ def _jobs_from(jobs: list[str], after: str) -> list[str]:
 
 def parameters(request: job_pb2.ListUndoneRequest) -> tuple[str, ...]:
     selection = request.skip_quiet, request.only_quiet, request.rows_per_job
-    return "ListUndone", request.parent, str(selection)
+    grouping = [str(request.group_above)] if request.group_above else []
+    return "ListUndone", request.parent, str(selection), *grouping
 
 
 def position(work: job_pb2.UndoneWork) -> Position:
@@ -176,8 +187,17 @@ class Reader:
     """Reads the list at one instant. The state may change whenever it pauses."""
 
     def __init__(
-        self, state: State, now_ms: int, serving: Serving, caller: Caller, pace: TimeSlice
+        self,
+        state: State,
+        now_ms: int,
+        serving: Serving,
+        caller: Caller,
+        pace: TimeSlice,
+        *,
+        grouping: by_cause.Grouping,
     ) -> None:
+        self._now_ms = now_ms
+        self._grouping = grouping
         self._state, self._caller, self._pace = state, caller, pace
         self._stuck = StuckRuns(state, now_ms, serving)
 
@@ -230,8 +250,14 @@ class Reader:
             if (job := self._state.job(name)) is None or not self._caller.sees(name):
                 continue
             found: dict[str, Row] = {}
-            failed = [] if only_quiet else await self._failed_runs(name, after, most)
+            summary = None if only_quiet else await self._grouping.of_job(job)
+            if summary is not None and (key := _key_of(summary.row)) > after:
+                found[key] = summary.row
+            failed = [] if only_quiet else await self._failed_runs(name, after, most, summary)
             for row in await self.of_job(job, failed):
+                if summary is not None and by_cause.is_grouped(row):
+                    await self._pace.pause_if_expired()
+                    continue
                 for piece in undone.pieces(self._state, job, row) if is_wanted(row.quiet) else ():
                     if piece is not None and (key := _key_of(piece)) > after:
                         found[key] = piece
@@ -286,12 +312,17 @@ class Reader:
         )
         return [*shown, rest]
 
-    async def _failed_runs(self, job: str, after: str, most: int) -> list[str]:
-        """The first failed triggered runs after a position. None of them is quiet."""
+    async def _failed_runs(
+        self, job: str, after: str, most: int, summary: by_cause.Summary | None
+    ) -> list[str]:
+        """The first failed triggered runs after a position, outside `summary`. None is quiet."""
         state, first = self._state, list[str]()
+        if summary is not None and not summary.has_other_triggers:
+            return first
         for name in failed_runs.after(state, job, *_start_in(job, after)):
             run = state.runs[name]
-            if _key_of_run(run) > after and not self._caller.is_hidden(state, run):
+            is_own_row = summary is None or not by_cause.is_grouped_trigger(state, run)
+            if is_own_row and _key_of_run(run) > after and not self._caller.is_hidden(state, run):
                 first.append(name)
                 if len(first) == most:
                     break
@@ -322,6 +353,11 @@ class Reader:
                 is_running=all(each.run.stage.is_restarting for each in shown),
                 fix=_fix_of_stuck(self._state, shown),
             )
+        # Of a backlog that nothing starts, the clocks report only the oldest run.
+        own = self._state.run_indexes.get(job.name)
+        if own is not None and (unstarted := [name for name in found if name in own.pending]):
+            count = max(0, own.queued(self._now_ms) - len(unstarted))
+            found[unstarted[-1]] = found[unstarted[-1]]._replace(waiting_count=count)
         return found
 
 
@@ -357,6 +393,8 @@ def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
         created_jobs=row.entry.created if row.entry else (),
         fix=str(fix),
         advice=advice_proto(fix),
+        waiting_count=row.waiting_count,
+        followers=_followers(state, row, caller),
     )
     put_time(work.since_time, row.time_ms)
     if row.period is not None:
@@ -371,7 +409,24 @@ def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
     work.key = undone.key_of(state, row)
     if run is not None:
         work.error = _error(state, run, row)[:ERROR_CHARS_MAX].partition("\n")[0]
+        work.arguments = _run_input.shown(run)
     return work
+
+
+def _followers(state: State, row: Row, caller: Caller) -> list[str]:
+    """The jobs that only a row's success starts. A partial run starts none."""
+    run = state.runs.get(row.run)
+    if row.quiet or row.kind not in _BEFORE_SUCCESS or (run is not None and run.origin.only):
+        return []
+
+    def follows(name: str) -> bool:
+        conditions = [
+            each.condition for each in state.jobs[name].template.after if each.job == row.job
+        ]
+        return conditions == [Condition.SUCCESS] and not holds.is_retired(state, name)
+
+    visible = filter(caller.sees, state.dependants.get(row.job, ()))
+    return sorted(islice(filter(follows, visible), FOLLOWERS_SHOWN))
 
 
 def _failure_before_repair(state: State, parent: Run, row: Row) -> tuple[Run, Attempt] | None:
