@@ -1,6 +1,7 @@
 """Prometheus and Alertmanager on loopback with the shipped files, and a receiver for their pages.
 
-Only addresses and waits are changed. The receiver `pay` also sends to a mock of PagerDuty's API.
+Only addresses and waits are changed. The receiver `pay` also sends to mocks of PagerDuty's and
+Opsgenie's APIs.
 """
 
 import json
@@ -38,7 +39,9 @@ class Receiver(BaseHTTPRequestHandler):
             self.server.incidents[message["dedup_key"]] = Incident(
                 message["payload"]["summary"], is_open
             )
-        else:
+        elif self.path == "/v2/alerts":
+            self.server.titles.append(message["message"])
+        elif not self.path.startswith("/v2/alerts/"):  # That closes one of Opsgenie's alerts.
             self.server.pages += [(self.path.strip("/"), alert) for alert in message["alerts"]]
         self.send_response(200)
         self.end_headers()
@@ -54,6 +57,7 @@ class Paging:
         self._prometheus, self._start_prometheus = prometheus, start_prometheus
         self._process = start_prometheus()
         self.pages, self.incidents = receiver.pages, receiver.incidents
+        self.opsgenie_titles = receiver.titles
 
     def query(self, expression):
         return self._get(f"query?{urllib.parse.urlencode({'query': expression})}")["result"]
@@ -86,7 +90,7 @@ def paging(folder, targets, evaluation_interval="1s"):
     prometheus, alertmanager = (f"127.0.0.1:{port}" for port in free_ports(2))
     with ExitStack() as stack:
         receiver = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Receiver))
-        receiver.pages, receiver.incidents = [], {}
+        receiver.pages, receiver.incidents, receiver.titles = [], {}, []
         thread = threading.Thread(target=receiver.serve_forever)
         thread.start()
         stack.callback(thread.join)
@@ -128,6 +132,9 @@ def _alertmanager_file(folder, port):
         if receiver["name"] == "pay":
             url = f"http://127.0.0.1:{port}/v2/enqueue"
             receiver["pagerduty_configs"] = [{"routing_key": "test", "url": url}]
+            (shown,) = yaml.safe_load(block("operations/paging.md", "opsgenie_configs"))
+            (opsgenie,) = shown["opsgenie_configs"]
+            receiver["opsgenie_configs"] = [opsgenie | {"api_url": f"http://127.0.0.1:{port}/"}]
     (path := folder / "alertmanager.yml").write_text(yaml.safe_dump(config))
     return path
 

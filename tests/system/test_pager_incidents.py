@@ -48,6 +48,7 @@ def test_each_failure_gets_a_new_key_and_a_dismissal_ends_its_page(pager, client
         run = client.trigger(job).wait(timeout=PATIENCE_S)
         (key,) = until(lambda: pager.incidents.keys() - set(keys), f"an incident for {run.name}")
         assert job in pager.incidents[key].summary
+        until(lambda: any(each.startswith(f"{job} has undone") for each in pager.opsgenie_titles))
         keys.append(key)
         return run.name
 
