@@ -1,6 +1,7 @@
 """`tocsin job trigger`."""
 
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 
 import click
@@ -25,9 +26,11 @@ from tocsin.cli._values import DURATION, KEY, usage_errors
 from tocsin.cli.job import _run_input
 from tocsin.client import Client
 from tocsin.errors import TocsinError
-from tocsin.types import (
-    Run,
-    RunState,
+from tocsin.params import today_zone
+from tocsin.types import Job, Run, RunState
+
+_SCHEDULED_TIME = re.compile(
+    rb"TOCSIN_(NOMINAL_TIME|COVERS_FROM|COVERS_TO)|\{\{\s*(nominal_time|covers_from|covers_to)\b"
 )
 
 
@@ -38,6 +41,31 @@ def needed_by(client: Client, name: str) -> list[str]:
     except TocsinError:
         return []
     return [need if isinstance(need, str) else need.job for need in needs]
+
+
+def _differences(client: Client, name: str) -> Iterator[str]:
+    """What a triggered run of a job lacks, compared with a scheduled one."""
+    try:
+        job = client.get_job(name)
+    except TocsinError:
+        return
+    if needed := ", ".join(each if isinstance(each, str) else each.job for each in job.needs):
+        yield (
+            f"a triggered run does not wait for {needed}; "
+            "to run a scheduled time after its needs, use tocsin job backfill"
+        )
+    if (job.schedules or job.after) and _reads_its_time(job):
+        own = job.name if job.schedules else "UPSTREAM_JOB"
+        yield (
+            "a triggered run has no scheduled time, so the job finds that empty; to try it with "
+            f"one, use: tocsin job backfill {own} --from TIME --to TIME"
+        )
+
+
+def _reads_its_time(job: Job) -> bool:
+    """A sync sets `latest_only: false` for a function that reads `ctx.nominal_time`."""
+    takes_day = any(today_zone(param) is not None for param in job.params)
+    return bool(_SCHEDULED_TIME.search(job.payload)) or (job.latest_only is False and not takes_day)
 
 
 @click.command()
@@ -242,11 +270,8 @@ def trigger(
         shows_due_time = run.state is RunState.PENDING if run.kept else is_timer
         if run.due_time and not run.end_time and shows_due_time:
             _output.note(f"due at {shown_instant(run.due_time)}")
-        if needed := ", ".join(needed_by(client, run.job)):
-            _output.note(
-                f"warning: a triggered run does not wait for {needed}; "
-                "to run a scheduled time after its needs, use tocsin job backfill"
-            )
+        for warning in _differences(client, run.job):
+            _output.note(f"warning: {warning}")
         if not run.end_time and (missing := missing_worker(client, run)):
             _output.note(missing)
         if wait:
