@@ -44,11 +44,7 @@ def note_of(state: State, job: Job) -> str:
     if job.paused or job.used_up or not (spec.schedules and spec.exclusions):
         return ""
     if job.next_time_ms is None:
-        after_ms = max(job.mark_time_ms, state.time_ms)
-        times = planner.nominal_times(
-            job.template, anchor_time_ms=job.anchor_time_ms, after_ms=after_ms, until_ms=FAR_MS
-        )
-        if next(times, None) is None:
+        if not _has_time_after(job, max(job.mark_time_ms, state.time_ms)):
             return ""
         return "no scheduled times remain: the job's calendars exclude all future times"
     found = excluded(
@@ -59,6 +55,40 @@ def note_of(state: State, job: Job) -> str:
     if found.moved_to_ms is None:
         return f"all scheduled times that were checked are excluded: {found.note}"
     return f"the next run is moved: {found.note}"
+
+
+def is_stopped(state: State, job: Job) -> bool:
+    """Whether a job's calendars leave its schedule no time that the planner can find."""
+    spec = job.template
+    if job.paused or job.used_up or not (spec.schedules and spec.exclusions):
+        return False
+    if bulk.holding(state, job) is not None:
+        return False
+    mark_ms = max(job.mark_time_ms, state.time_ms)
+    return _leave_no_time(state.calendars_of(spec), job, job.next_time_ms, mark_ms)
+
+
+def would_stop(calendars: tuple[CalendarSpec, ...], job: Job, now_ms: int) -> bool:
+    """Whether these calendars, in place of a job's own, would leave it no time."""
+    next_ms = planner.plan_job(job, now_ms, calendars).next_time_ms
+    return _leave_no_time(calendars, job, next_ms, now_ms)
+
+
+def _leave_no_time(
+    calendars: Sequence[CalendarSpec], job: Job, next_ms: int | None, mark_ms: int
+) -> bool:
+    """A planner that finds no allowed time gives the excluded one at which its search ended."""
+    if next_ms is None:
+        return _has_time_after(job, mark_ms)
+    found = excluded(job.template.exclusions, calendars, job, next_ms)
+    return found is not None and found.moved_to_ms is None
+
+
+def _has_time_after(job: Job, after_ms: int) -> bool:
+    times = planner.nominal_times(
+        job.template, anchor_time_ms=job.anchor_time_ms, after_ms=after_ms, until_ms=FAR_MS
+    )
+    return next(times, None) is not None
 
 
 def excluded(

@@ -11,7 +11,7 @@ from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, calendar_name
 from tocsin_node.admission.calendars import DAY_S, calendar_spec
 from tocsin_node.core.command import Command, DeleteCalendar, SetCalendar
-from tocsin_node.core.model import SECOND_MS, Calendar, CalendarSpec, WideKind
+from tocsin_node.core.model import SECOND_MS, Calendar, CalendarSpec, ScheduleKind, WideKind
 from tocsin_node.core.rules.definitions import bulk
 from tocsin_node.core.rules.definitions import calendars as rules
 from tocsin_node.core.store.state import State
@@ -20,7 +20,7 @@ from tocsin_node.planning import calendar_edits
 from tocsin_node.planning.needs import time_text
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import clock_text, exclusion_of, load_zone, local_text
-from tocsin_node.service import _convert, status
+from tocsin_node.service import _convert, _exclusions, status
 from tocsin_node.service._pages import CHECK_EVERY, Page, Slices, decode_token, encode_token
 from tocsin_node.service.base import Known, ServiceBase
 from tocsin_node.service.context import CallContext
@@ -114,6 +114,7 @@ class CalendarService(ServiceBase):
         if not request.validate_only:
             await self._zones.know([spec], timeout=context.timeout_s())
         warnings = await self._excluded_waiting_times(name, self._by_rules(spec))
+        warnings += await self._stopped_jobs(name, self._by_rules(spec))
         response = await self._change(decide, context)
         if not isinstance(response, calendar_pb2.UpdateCalendarResponse):
             stored = self._answer(response)
@@ -138,9 +139,37 @@ class CalendarService(ServiceBase):
             f"first is {time_text(first_times[job])}"
             for job in nsmallest(WARNED_JOBS_MAX, first_times)
         ]
-        if more_count := len(first_times) - len(warnings):
-            warnings.append(f"the same holds for {counted(more_count, 'more job')}")
-        return warnings
+        return _with_rest(warnings, len(first_times))
+
+    async def _stopped_jobs(self, name: str, spec: CalendarSpec) -> list[str]:
+        """Warns of the jobs that a changed calendar would leave without any time."""
+        now_ms, pace = self._replica.clock.now_ms(), self._slices.begin()
+        old = self._replica.state.calendars.get(name)
+        if old is None or old.spec == spec:
+            return []
+        stopped = []
+        verdicts: dict[object, bool] = {}  # Planning is slow, and many jobs share a schedule.
+        for job_name in list(self._replica.state.calendar_jobs.get(name, ())):
+            await pace.pause_if_expired()
+            state = self._replica.state
+            job = state.job(job_name)
+            if job is None or job.used_up or job_name in state.alerts.unplannable:
+                continue
+            own = job.template
+            is_cron = all(each.kind is ScheduleKind.CRON for each in own.schedules)
+            anchor_ms = 0 if is_cron else job.anchor_time_ms
+            key = own.schedules, own.exclusions, own.on_excluded, anchor_ms
+            if key not in verdicts:
+                pairs = zip(own.exclusions, state.calendars_of(own), strict=True)
+                calendars = tuple(spec if each == name else stored for each, stored in pairs)
+                verdicts[key] = _exclusions.would_stop(calendars, job, now_ms)
+            if verdicts[key]:
+                stopped.append(job_name)
+        warnings = [
+            f"job {job} will not run on its schedule, because its calendars exclude all its times"
+            for job in nsmallest(WARNED_JOBS_MAX, stopped)
+        ]
+        return _with_rest(warnings, len(stopped))
 
     async def DeleteCalendar(  # noqa: N802
         self, request: calendar_pb2.DeleteCalendarRequest, context: CallContext
@@ -264,6 +293,12 @@ class CalendarService(ServiceBase):
         if changed is None:
             raise RequestError("CALENDAR_NOT_FOUND", "the calendar has since been deleted")
         return shown(self._replica.state, cast("Calendar", changed))
+
+
+def _with_rest(warnings: list[str], job_count: int) -> list[str]:
+    if more_count := job_count - len(warnings):
+        return [*warnings, f"the same holds for {counted(more_count, 'more job')}"]
+    return warnings
 
 
 def shown(state: State, stored: Calendar) -> calendar_pb2.Calendar:

@@ -11,6 +11,7 @@ MISSING_WORKER = "no_worker", "no_sender"  # causes
 _CHECKS = {
     "unwatched": "notifications",
     "blocked_unwatched": "notifications",
+    "all_excluded": "calendars",
     "short_lease": "leases",
     "outdated_defaults": "defaults",
     "single_host": "redundancy",

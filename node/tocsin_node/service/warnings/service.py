@@ -20,6 +20,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.job_scope import JobScope, counted_namespace
 from tocsin_node.service.problems.service import Problems
 from tocsin_node.service.warnings import (
+    all_excluded,
     outdated_defaults,
     shebangs,
     short_leases,
@@ -33,6 +34,7 @@ from tocsin_node.service.warnings.risk import Risk
 WARNINGS_SHOWN = 100  # of each kind
 KINDS = (
     *unheard.KINDS,
+    all_excluded.KIND,
     short_leases.KIND,
     *shebangs.KINDS,
     outdated_defaults.KIND,
@@ -99,6 +101,9 @@ class Warnings(ServiceBase):
         scan = self._problems.scan(scope.caller)
         hosts = single_host.SingleHosts(self._replica, self._problems.serving, scan.diagnosis)
         checks: dict[tuple[str, ...], Callable[[], _Found]] = {
+            (all_excluded.KIND,): lambda: in_namespace(
+                all_excluded.find(state, scope.batches(), pace), all_excluded.risk
+            ),
             (short_leases.KIND,): lambda: in_namespace(
                 self._short_leases.exposed(scope, pace), short_leases.risk
             ),
