@@ -482,7 +482,7 @@ ATTRIBUTE_FIELDS = (
         DURATION,
         "How long a worker keeps a run without a heartbeat.",
         attribute="lease_duration",
-        default="30s",
+        default="30s, or longer for a pod",
     ),
     Field(
         "attempt_timeout",

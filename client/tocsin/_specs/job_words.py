@@ -121,6 +121,8 @@ def _chosen_policies(job: Job) -> Sequence[str]:
         keys += ["max_attempts", "retry_initial", "retry_max"]
     elif job.overlap_policy is OverlapPolicy.IN_ORDER:
         keys.append("max_attempts")
+    if job.handler == KUBERNETES_HANDLER:
+        keys.append("lease")
     return keys
 
 

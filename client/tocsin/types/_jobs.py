@@ -262,7 +262,7 @@ class Job:
         attempt_timeout: The maximum duration of one attempt, 1 second to 31 days. None means 24
             hours, or the cluster's `scheduler.attempt_timeout`.
         lease_duration: How long a lease lasts without a heartbeat, 1 second to 1 hour. Normally 30
-            seconds.
+            seconds, or longer for a Kubernetes pod.
         priority: 0 (lowest) to 9 (highest). None means 5.
         overlap_policy: What happens to an occurrence while an earlier run is unfinished.
         misfire_policy: What happens to occurrences that are noticed later than `misfire_grace`.

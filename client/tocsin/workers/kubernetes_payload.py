@@ -11,6 +11,8 @@ from tocsin._input.tree import shown
 from tocsin.errors import TocsinError
 
 HANDLER = "kubernetes"
+ORPHAN_TIMEOUT_S = 120.0  # by default, Kubernetes stops a pod this long after its worker has died
+STOP_MARGIN_S = 10.0  # beyond its grace period, for a node to confirm that a pod has stopped
 
 Object = dict[str, Any]  # a Kubernetes object, or a part of one
 

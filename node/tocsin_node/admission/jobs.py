@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2, run_pb2
-from tocsin_node.admission import inference, params, run_days
+from tocsin_node.admission import inference, params, pods, run_days
 from tocsin_node.admission.enums import from_proto
 from tocsin_node.admission.errors import (
     Violations,
@@ -174,7 +174,7 @@ def job_spec(
         lease_duration_ms=_length_or(
             job,
             "lease_duration",
-            config.leases.default_ms,
+            max(config.leases.default_ms, pods.lease_ms(job.handler, job.payload)),
             field,
             faults,
             least=SECOND_MS,
@@ -239,8 +239,10 @@ class SpecReader:
         when = tuple([each.SerializeToString() for each in job.schedules[: SCHEDULES_MAX + 1]])
         base, known = self._policies.get(key), self._schedules.get(when)
         handler, queue = job.handler, job.queue or "default"
+        is_pod = pods.is_pod(handler)
         if (
             base is not None
+            and not is_pod
             and HANDLER.fullmatch(handler)
             and NAME_PART.fullmatch(queue)
             and len(job.payload) <= self._config.limits.payload_bytes
@@ -257,6 +259,7 @@ class SpecReader:
             spec = replace(job_spec(job, faults, self._config, field=field), payload=b"")
         valid = not faults.found and len(key) + sum(map(len, when)) <= CACHED_BYTES_MAX
         valid = valid and not (spec.params or spec.fixed_delay_ms)  # These depend on the schedules.
+        valid = valid and not is_pod
         if (base is None or known is None) and valid and not has_relative_names(spec):
             for cache in (self._policies, self._schedules):
                 if len(cache) >= CACHED_MAX:

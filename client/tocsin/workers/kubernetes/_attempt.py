@@ -30,7 +30,7 @@ from tocsin.workers.kubernetes._status import (
     outcome,
     remarks,
 )
-from tocsin.workers.kubernetes_payload import Object
+from tocsin.workers.kubernetes_payload import ORPHAN_TIMEOUT_S, STOP_MARGIN_S, Object
 from tocsin.workers.shell import ERROR_TAIL_BYTES
 
 log = logging.getLogger("tocsin.worker")
@@ -38,7 +38,6 @@ log = logging.getLogger("tocsin.worker")
 RETRY_S = 1.0  # after a failed request, and between checks for a pod that was not created
 LOOK_S = 30.0  # between checks, if no watch reports a change
 DELETE_WITHIN_S = 30.0  # of retries, and of waiting beyond the pod's grace period
-STOP_MARGIN_S = 10.0  # beyond its grace period, for a node to confirm that a pod has stopped
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -47,7 +46,7 @@ class Options:
 
     service_account: str = "default"
     start_timeout: float = 600.0
-    orphan_timeout: float = 120.0
+    orphan_timeout: float = ORPHAN_TIMEOUT_S
 
 
 class PodAttempt:

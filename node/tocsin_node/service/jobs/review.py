@@ -12,7 +12,7 @@ from tocsin._specs.times import shown_duration
 from tocsin.v1 import job_pb2
 from tocsin.workers.http_payload import HttpPayload
 from tocsin_node import admission
-from tocsin_node.admission import Violations, inference
+from tocsin_node.admission import Violations, inference, pods
 from tocsin_node.config import Config
 from tocsin_node.core.model import (
     ALARM_EVENTS,
@@ -98,6 +98,7 @@ class Review:
         earlier = stored.spec if stored else None
         found += mistakes.warnings(spec, earlier)
         found += script_review.warnings(spec, earlier)
+        found += pods.warnings(spec.handler, spec.payload)
         if stored is None or deletions.of_retired(self.state, stored):
             created = self.returns.created(self.state, name) if self.returns else ()
             now_ms = self.now_ms
