@@ -5474,6 +5474,7 @@ class RepairUndoneRequest(_message.Message):
     FROM_TIME_FIELD_NUMBER: _builtins.int
     TO_TIME_FIELD_NUMBER: _builtins.int
     JOB_PERIODS_FIELD_NUMBER: _builtins.int
+    PLAN_DIGEST_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """Required. A job, as `{namespace}/{job}`, or a namespace."""
     run: _builtins.str
@@ -5493,6 +5494,10 @@ class RepairUndoneRequest(_message.Message):
     relist: _builtins.bool
     """Make each run list its parts again, and leave out the names that have succeeded. With `run`,
     this also takes a failed or cancelled run that is not listed as undone. Default: false.
+    """
+    plan_digest: _builtins.str
+    """The `plan_digest` of a dry run. The call fails with PLAN_CHANGED if it would now start or stop other
+    work than that did. Default: no check.
     """
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
@@ -5523,10 +5528,11 @@ class RepairUndoneRequest(_message.Message):
         from_time: _timestamp_pb2.Timestamp | None = ...,
         to_time: _timestamp_pb2.Timestamp | None = ...,
         job_periods: _abc.Iterable[Global___RepairUndoneRequest.JobPeriod] | None = ...,
+        plan_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "gap", b"gap", "job_periods", b"job_periods", "parent", b"parent", "relist", b"relist", "request_id", b"request_id", "run", b"run", "to_time", b"to_time", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "gap", b"gap", "job_periods", b"job_periods", "parent", b"parent", "plan_digest", b"plan_digest", "relist", b"relist", "request_id", b"request_id", "run", b"run", "to_time", b"to_time", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5537,6 +5543,9 @@ class RepairUndoneResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PLAN_FIELD_NUMBER: _builtins.int
+    PLAN_DIGEST_FIELD_NUMBER: _builtins.int
+    plan_digest: _builtins.str
+    """Identifies all the work that the plan starts or stops, also beyond its listed steps."""
     @_builtins.property
     def plan(self) -> Global___RepairPlan:
         """The undone work before this call changed anything."""
@@ -5545,10 +5554,11 @@ class RepairUndoneResponse(_message.Message):
         self,
         *,
         plan: Global___RepairPlan | None = ...,
+        plan_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan", "plan_digest", b"plan_digest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5714,6 +5724,7 @@ class DismissFailuresRequest(_message.Message):
     PART_FIELD_NUMBER: _builtins.int
     NOTE_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    PLAN_DIGEST_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     request_id: _builtins.str
@@ -5734,6 +5745,10 @@ class DismissFailuresRequest(_message.Message):
     """
     validate_only: _builtins.bool
     """Return what would be dismissed, without changing anything."""
+    plan_digest: _builtins.str
+    """The `plan_digest` of a dry run. The call fails with PLAN_CHANGED if it would now dismiss other
+    work than that did. Default: no check.
+    """
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The earliest nominal time, inclusive. Default: no limit."""
@@ -5753,10 +5768,11 @@ class DismissFailuresRequest(_message.Message):
         part: _builtins.str = ...,
         note: _builtins.str = ...,
         validate_only: _builtins.bool = ...,
+        plan_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "name", b"name", "note", b"note", "part", b"part", "request_id", b"request_id", "run", b"run", "to_time", b"to_time", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "name", b"name", "note", b"note", "part", b"part", "plan_digest", b"plan_digest", "request_id", b"request_id", "run", b"run", "to_time", b"to_time", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5770,10 +5786,13 @@ class DismissFailuresResponse(_message.Message):
     DISMISSALS_FIELD_NUMBER: _builtins.int
     DISMISSED_COUNT_FIELD_NUMBER: _builtins.int
     REPEATED_FIELD_NUMBER: _builtins.int
+    PLAN_DIGEST_FIELD_NUMBER: _builtins.int
     dismissed_count: _builtins.int
     """The number of entries. 0 if nothing was left to dismiss, and if `repeated` is set."""
     repeated: _builtins.bool
     """An earlier request with this ID has dismissed the work."""
+    plan_digest: _builtins.str
+    """With `validate_only`, it identifies all the entries, also those beyond `dismissals`."""
     @_builtins.property
     def job(self) -> Global___Job:
         """The job afterwards."""
@@ -5789,10 +5808,11 @@ class DismissFailuresResponse(_message.Message):
         dismissals: _abc.Iterable[Global___Dismissal] | None = ...,
         dismissed_count: _builtins.int = ...,
         repeated: _builtins.bool = ...,
+        plan_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dismissals", b"dismissals", "dismissed_count", b"dismissed_count", "job", b"job", "repeated", b"repeated"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dismissals", b"dismissals", "dismissed_count", b"dismissed_count", "job", b"job", "plan_digest", b"plan_digest", "repeated", b"repeated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -143,6 +143,7 @@ ANSWERS: Mapping[str, Answer] = {
     "RUN_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Run")),
     "JOB_EXISTS": Answer(code_pb2.ALREADY_EXISTS, _resource("Job")),
     "ETAG_MISMATCH": Answer(code_pb2.ABORTED, _nothing),
+    "PLAN_CHANGED": Answer(code_pb2.ABORTED, _nothing),
     "STALE_PLAN": Answer(code_pb2.ABORTED, _retry_after(ELECTION_RETRY_MS)),
     "UPSTREAM_UNSCHEDULED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "DEPENDENCY_CYCLE": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
