@@ -78,7 +78,7 @@ async def test_search_retry_and_cancel_runs(site, page, inspect, click, confirm)
     await expect(page.locator("#affected li")).to_have_text([waiting.name])
     await click("Back")
     await click("Retry")
-    await expect(page.locator("#question")).to_have_text("Retry 3 runs?")
+    await expect(page.locator("#question")).to_contain_text("Retry 3 runs?")
     await expect(page.locator("#affected li")).to_have_text([run.name for run in failed[::-1]])
     await inspect("runs-dialog")
     await click("Confirm")
@@ -158,7 +158,6 @@ async def test_calendars_subscriptions_and_definitions(site, page, inspect, clic
     await expect(page.locator(".fires li").last).to_contain_text(
         re.compile(f"{year}-12-24 through ... {year}-12-26")
     )
-    await expect(page.get_by_text("Delete calendar")).to_have_count(0)
     await inspect("calendar")
     await click("1 job", "link")
     await expect(rows).to_have_count(1)
@@ -203,7 +202,9 @@ async def test_pause_backfill_delete_and_drain(site, page, click, confirm):
     await page.goto(f"{site.url}/jobs")
     await page.get_by_label("Select data/report").check()
     await click("Resume")
-    await expect(page.locator("#affected li")).to_have_text(["data/report"])
+    await expect(page.locator("#affected li")).to_have_text(
+        [re.compile(r"data/report\s+Nothing will start now")]
+    )
     await click("Confirm")
     await expect(toast).to_have_text("Resumed 1 job")
     assert not (await client.get_job("data/report")).paused
@@ -211,7 +212,7 @@ async def test_pause_backfill_delete_and_drain(site, page, click, confirm):
     now = datetime.now(UTC)
     await client.backfill("data/load", now - timedelta(days=30), now, again=True)
     await page.goto(f"{site.url}/jobs/data/load")
-    await click("Stop backfill")
+    await confirm("Stop backfill")
     await expect(toast).to_have_text("Backfill stopped")
     assert (await client.get_backfill("data/load")).end_time is not None
 
@@ -268,7 +269,7 @@ async def test_a_pause_holds_and_resume_says_what_starts(site, page, click, insp
     await click("Pause")
     await expect(page.get_by_label("Stop only the schedule")).not_to_be_checked()
     await expect(page.get_by_label("Silent")).to_be_hidden()
-    await page.locator("[name=resumeTime]").select_option("4")
+    await page.locator("[name=resumeIn]").select_option("4")
     await page.get_by_label("Silent").check()
     await page.get_by_label("Note").fill("ann: <b>upgrade</b>")
     await inspect("pause")
@@ -295,7 +296,7 @@ async def test_a_pause_holds_and_resume_says_what_starts(site, page, click, insp
 
     await page.goto(f"{site.url}/usage?namespace=data")
     await click("Pause")
-    await page.locator("[name=resumeTime]").select_option("1")
+    await page.locator("[name=resumeIn]").select_option("1")
     await page.get_by_label("Silent").check()
     await click("Confirm")
     await expect(page.locator("main")).to_contain_text("Silent until then.")

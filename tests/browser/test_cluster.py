@@ -244,3 +244,34 @@ async def test_repair_and_dismiss_take_effect_once_through_a_failover_and_a_lost
     await page.goto("about:blank")
     assert all(re.search(r"\b50[34]\b", each) for each in console_errors), console_errors
     console_errors.clear()
+
+
+async def test_a_part_is_dismissed_once_although_the_leader_dies(
+    cluster, page, click, console_errors, tmp_path
+):
+    scratch, urls = cluster.scratch, load(cluster.scratch.config, env={}).web_urls()
+    calls = tmp_path / "calls"
+    bill = f"echo $TOCSIN_PART >> {calls}; test $TOCSIN_PART != globex"
+
+    await until_served(cluster, urls)
+    async with cluster.client() as admin:
+        await admin.apply_job("bill", command=bill, parts=["acme", "globex"], max_attempts=1)
+        await admin.apply_job("report", command=f"echo report >> {calls}", after=["bill"])
+        night = await (await admin.trigger("bill")).wait()
+        leader = await cluster.leader(admin)
+    survivor = min(urls.keys() - {leader})
+    await page.goto(f"{urls[survivor]}/runs/{night.name}")
+    await page.get_by_label("credential file").set_input_files(scratch.credentials)
+    await page.locator("#heading").get_by_role("button", name="Dismiss").click()
+    await page.get_by_label("What to dismiss").select_option("globex")
+    await expect(page.locator("#question")).to_contain_text("and start default/report")
+
+    scratch.kill(leader)
+    await click("Confirm")
+    await expect(page.locator("#toast")).to_have_text("Dismissed. This starts default/report.")
+    await page.goto(f"{urls[survivor]}/jobs/default/report")
+    await expect(page.locator("#recent .badge")).to_have_text(["Succeeded"], timeout=60_000)
+    assert Counter(calls.read_text().split()) == {"acme": 1, "globex": 1, "report": 1}
+    await page.goto("about:blank")
+    assert all(re.search(r"\b50[34]\b", each) for each in console_errors), console_errors
+    console_errors.clear()

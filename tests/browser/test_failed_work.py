@@ -20,7 +20,7 @@ async def test_three_bad_nights_are_finished_and_nobody_is_charged_twice(
     billing.declined = {(2, "acme"), (3, "globex")}
     billing.hung = {(4, "initech")}
     await billing.advance("72h35m")
-    entries, plan = page.locator("#undone .entry"), page.locator("#plan")
+    entries, plan = page.locator("#undone .entry"), page.locator("#confirm")
     await page.goto(f"{billing.url}/?namespace=pay#undone")
     await expect(entries.locator("strong")).to_have_text(CUSTOMERS)
     await expect(entries.locator(".badge")).to_have_text(["Failed", "Failed", "Stuck"])
@@ -151,7 +151,7 @@ async def test_the_button_for_a_period_leaves_out_dismissed_work(monkeypatch, pa
         await nights.to("01T01:10")
         await nights.client.resume_job("pay/a", skip=True)
         await nights.to("01T02:30")
-        button = page.locator('[data-plan][data-body*="fromTime"]')
+        button = page.locator('[data-rpc$=RepairUndone][data-body*="fromTime"]')
         for job in "a", "report":
             await page.goto(f"{url}/jobs/pay/{job}")
             await expect(button).to_have_count(1)

@@ -53,7 +53,7 @@ async def create(cluster, name, *needs, schedules=DAILY, **options):
 
 async def test_a_month_with_three_failures_is_repaired_from_the_overview(served, page, look):
     (cluster, url, broken), clicks = served, []
-    cells, panel = page.locator("#job-grid td .cell"), page.locator("#plan")
+    cells, panel = page.locator("#job-grid td .cell"), page.locator("#confirm")
 
     async def click(name, role="link"):
         clicks.append(name)
@@ -108,14 +108,14 @@ async def test_repair_finishes_the_undone_work_of_the_grid(served, page, look):
     await page.goto(f"{url}/grid?job=data/report")
     await look("grid-undone")
     await page.get_by_role("button", name="Repair", exact=True).click()
-    await page.locator("#plan").get_by_role("button", name="Confirm").click()
-    await expect(page.locator("#plan")).to_be_hidden()
+    await page.locator("#confirm").get_by_role("button", name="Confirm").click()
+    await expect(page.locator("#confirm")).to_be_hidden()
     await cluster.advance("1m")
     await expect_states(page, f"{url}/grid?job=data/report", "succeeded", "succeeded")
 
 
 async def test_a_repair_reports_its_progress_and_what_still_fails(served, page, click):
-    (cluster, url, broken), panel = served, page.locator("#plan")
+    (cluster, url, broken), panel = served, page.locator("#confirm")
     await create(cluster, "data/ingest")
     broken.add(("ingest", 1))
     await cluster.advance("1d")
@@ -131,11 +131,11 @@ async def test_a_repair_reports_its_progress_and_what_still_fails(served, page, 
     await page.reload()
     await click("Repair this period")
     await expect(panel).to_contain_text("Permanent (no automatic retry)")
-    await expect(panel.get_by_role("button", name="Confirm")).to_be_visible()
+    await expect(panel.get_by_role("button", name="Confirm")).to_be_enabled()
 
 
 async def test_a_stopped_repair_leaves_times_out_of_date(served, page, click):
-    (cluster, url, _), panel, client = served, page.locator("#plan"), served[0].client
+    (cluster, url, _), panel, client = served, page.locator("#confirm"), served[0].client
     await create(cluster, "data/ingest")
     await create(cluster, "data/report", Need("ingest", if_skipped="ignore"))
     await client.pause_job("data/ingest", hold=False)

@@ -125,7 +125,7 @@ async def test_a_missing_worker_and_a_failing_subscription_each_appear_once(site
     await inspect("said-once")
 
     await page.get_by_role("button", name="Dismiss all").click()
-    await expect(page.locator("#question")).to_contain_text("up to Mar 1 2025, 00:59")
+    await expect(page.locator("#question")).to_contain_text("Dismiss 2 runs of default/ingest?")
     await page.goto(f"{site.url}/forecast")
     await expect(page.locator("main")).to_contain_text("1 run in all. Each bar is 15 minutes.")
     await page.goto("about:blank")

@@ -178,7 +178,7 @@ async def test_failures_keep_what_was_entered(site, page, click, field, console_
     assert (await site.client.get_job("red/load")).pause_note == "Database move"
     await click("Resume")
     await page.get_by_label("Skip what came due").check()
-    await expect(question).to_contain_text("They will not run")
+    await expect(question).to_contain_text("times of the pause will not run")
     await page.get_by_label("Skip what came due").uncheck()
     await expect(question).to_contain_text("Nothing will start now")
     await click("Back")

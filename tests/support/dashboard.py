@@ -9,6 +9,7 @@ import httpcore
 
 from tests.support.api import free_address
 from tests.support.team import Team
+from tocsin._transport.retry import new_request_id
 from tocsin.testing import Cluster
 from tocsin_node.runtime.alarms import Alarms
 from tocsin_node.web import backend
@@ -39,15 +40,36 @@ class Pages(Team):
         assert response.status == status, response.content[-1500:]
         return html.unescape(response.content.decode())
 
-    async def press(self, markup, label, **fields):
+    async def dialog(self, rpc, body, **options):
+        """The plan that a button's dialog shows."""
+        return await self.post("/dialog", asking(rpc, body, **options))
+
+    async def confirm(self, shown, rpc, body, **options):
+        """Returns the outcome, or the new plan if the one that was shown is refused."""
+        return await self.post("/dialog", confirming(shown, asking(rpc, body, **options)))
+
+    async def press(self, markup, label, **options):
         """Does what the script does when a user presses the one such button, and confirms."""
-        button = rf"""(?:data-plan|data-rpc="(\S*)") data-body='([^']*)'.*>{label}</button>"""
-        ((rpc, body),) = re.findall(button, markup)
-        if not rpc:
-            return await self.press(await self.post("/undone/plan", json.loads(body)), "Confirm")
-        answer = await self.post(f"/v1/{rpc}", json.loads(body) | fields)
+        rpc, body = button_of(markup, label)
+        answer = await self.confirm(await self.dialog(rpc, body, **options), rpc, body, **options)
         await self.cluster.advance(5)
         return json.loads(answer)
+
+
+def button_of(markup, label):
+    """The call and the request of the one button with this label."""
+    button = rf"""data-rpc="(\S*)" data-body='([^']*)'[^>]*>{label}</button>"""
+    ((rpc, body),) = re.findall(button, markup)
+    return rpc, json.loads(body)
+
+
+def asking(rpc, body, **options):
+    """What an open dialog posts to get its plan."""
+    return {"rpc": rpc, "body": body, "options": options, "requestId": new_request_id()}
+
+
+def confirming(shown, asked):
+    return asked | {"digest": re.search(r'data-digest="(\w+)"', shown)[1]}
 
 
 @contextlib.asynccontextmanager

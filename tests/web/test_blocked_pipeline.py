@@ -72,7 +72,7 @@ async def test_the_plan_names_the_jobs_that_a_repair_starts(site):
 async def test_the_page_of_a_blocked_job_offers_to_repair_the_cause(site):
     for job in "report", "publish":
         text = (await site.page(f"/jobs/default/{job}")).partition("Blocked:")[2]
-        (body,) = re.findall(r"data-plan data-body='(.*?)'>Repair<", text.partition("</p>")[0])
+        (body,) = re.findall(r"data-body='([^']*)'>Repair<", text.partition("</p>")[0])
         assert json.loads(body) == {"parent": "default/orders"}
     for job in "orders", "report":
         await site.client.dismiss_failures(job)

@@ -20,7 +20,7 @@ async def test_a_dismissed_run_is_shown_as_such_and_offers_no_repair(billing):
     billing.declined = {(1, "globex")}
     await billing.advance("5m")
     assert await buttons(site, RUN) == ["Repair", "Dismiss"]
-    await site.press(await site.page(f"/runs/{RUN}"), "Dismiss", note="paid by hand")
+    await site.press(await site.page(f"/runs/{RUN}"), "Dismiss", part="*", note="paid by hand")
     assert await buttons(site, RUN) == ["Run anyway"]
     for path in f"/runs/{RUN}", f"/runs/{RUN}@globex", "/jobs/pay/bill":
         assert "paid by hand" in await site.page(path)

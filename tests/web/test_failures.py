@@ -16,7 +16,7 @@ from tocsin_node.web.pages import overview
 
 ONCE = {"retry_policy": RetryPolicy(max_attempts=1)}
 ONE, TWO = "2025-03-01T01:00:00Z", "2025-03-01T02:00:00Z"
-REPAIR = "Repair", "", {"parent": "default/ingest"}  # It shows a plan before it calls the API.
+REPAIR = "Repair", "JobService/RepairUndone", {"parent": "default/ingest"}
 
 
 @pytest.fixture
@@ -40,8 +40,10 @@ async def problems(site):
 
 
 async def main_button(site, job):
-    heading = re.search(r'(?s)id="heading".*?<template', await site.page(f"/jobs/default/{job}"))[0]
-    button = r"""class="button primary" data-(?:plan|rpc="(.*?)") data-body='(.*?)'.*>(.*?)</b"""
+    heading = re.search(
+        r'(?s)id="heading".*?id="content"', await site.page(f"/jobs/default/{job}")
+    )[0]
+    button = r"""class="button primary" data-rpc="(.*?)" data-body='(.*?)'.*>(.*?)</b"""
     ((rpc, body, label),) = re.findall(button, heading)
     return label, rpc, json.loads(body)
 
@@ -54,7 +56,7 @@ async def pipeline(site):
 
 def repair(label, first, last):
     body = {"parent": "default/ingest", "fromTime": first, "toTime": last}
-    return label, "", body
+    return label, REPAIR[1], body
 
 
 async def test_a_failed_time_is_offered_for_as_long_as_it_blocks_a_job(site):

@@ -9,6 +9,7 @@ from datetime import timedelta
 import pytest
 
 from tests.support.api import DEADLINE_S
+from tests.support.dashboard import asking
 from tests.support.web_cluster import web_cluster, working
 from tocsin import Every, Job, Notify, Permanent, Worker
 from tocsin_node.web.pages import frame
@@ -76,8 +77,16 @@ async def test_a_team_sees_nothing_of_another(web):
         await text_of(web, path, status=403, token=token)
     for path in ("/usage?namespace=blue", "/grid?namespace=blue", "/grid?job=blue/report"):
         await text_of(web, path, status=403, token=token)
-    assert "manual-1" in await text_of(web, "/undone/plan", {"parent": "red"}, token=token)
-    await text_of(web, "/undone/plan", {"parent": "blue"}, status=403, token=token)
+    assert "manual-1" in await text_of(
+        web, "/dialog", asking("JobService/RepairUndone", {"parent": "red"}), token=token
+    )
+    await text_of(
+        web,
+        "/dialog",
+        asking("JobService/RepairUndone", {"parent": "blue"}),
+        status=403,
+        token=token,
+    )
     review = await text_of(web, "/editor/review", FORM | {"job": "blue/report"}, token=token)
     assert "editor:blue" in review
 
@@ -85,9 +94,9 @@ async def test_a_team_sees_nothing_of_another(web):
 @pytest.mark.slow
 async def test_roles_decide_what_is_shown_and_offered(web):
     operator = {"confidential", "TriggerJob", "RetryRuns", "/backfill", "data-bulk", "/v1/logs"}
-    operator |= {"PauseQueue", "data-plan", "DismissFailures"}
+    operator |= {"PauseQueue", "RepairUndone", "DismissFailures"}
     editor = operator | {"/edit", "/jobs/new"}
-    admin = editor | {"for all teams?", '"/access"'}
+    admin = editor | {'PauseQueue" data-body=\'{"name"', '"/access"'}
     roles = {"admin": admin, "editor:red": editor, "operator:red": operator, "viewer:red": set()}
     for role, expected in roles.items():
         token = (await web.teams.user(role)).secret

@@ -8,6 +8,7 @@ from datetime import datetime
 import httpcore
 import pytest
 
+from tests.support.dashboard import asking, button_of, confirming
 from tests.web.test_failures import ONE, REPAIR, TWO, main_button, pipeline, site
 from tests.web.test_forms import Fields
 from tocsin import Cron
@@ -43,12 +44,13 @@ async def post(site, path, body):
 
 
 async def press(site, markup, label):
-    button = rf"""(?:data-plan|data-rpc="(\S*)") data-body='([^']*)'[^>]*>{label}</button>"""
-    ((rpc, body),) = re.findall(button, markup)
-    if not rpc:
-        await press(site, await post(site, "/undone/plan", json.loads(body)), "Confirm")
-        return
-    assert "error" not in json.loads(await post(site, f"/v1/{rpc}", json.loads(body)))
+    rpc, body = button_of(markup, label)
+    if label == "Save":
+        answer = await post(site, f"/v1/{rpc}", body)
+    else:
+        asked = asking(rpc, body)
+        answer = await post(site, "/dialog", confirming(await post(site, "/dialog", asked), asked))
+    assert "error" not in json.loads(answer)
 
 
 async def test_a_blocking_job_offers_the_widest_repair(site, reworded):

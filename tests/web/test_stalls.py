@@ -10,6 +10,7 @@ from click.testing import CliRunner
 
 from tests.support.api import DEADLINE_S
 from tests.support.async_waiting import until
+from tests.support.dashboard import asking
 from tests.support.web_cluster import web_cluster, working
 from tests.support.web_steps import ended, page, tocsin, web  # noqa: F401
 from tocsin import Cron, Job, Param, Worker
@@ -62,7 +63,7 @@ async def test_the_editor_strands_no_run_and_names_dependants(web):
     assert "stranded" not in review
     await web.client.update_job("red/digest", handler="new", after=["red/extract"])
     assert "red/digest would no longer be triggered" in await page(
-        web, "/jobs/red/extract/deletion", {}
+        web, "/dialog", asking("JobService/DeleteJob", {"name": "red/extract"})
     )
 
 

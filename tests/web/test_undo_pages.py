@@ -3,6 +3,7 @@
 import asyncio
 import re
 
+from tests.support.dashboard import asking
 from tests.support.web_steps import page, tocsin, web  # noqa: F401
 from tocsin import Cron, Job
 
@@ -29,11 +30,12 @@ async def test_the_grid_and_its_repair_name_a_gap(web):
         name="red/tick", handler="new", queue="red", schedules=every_second, latest_only=False
     )
     await web.client.create_job(job)
-    assert 'name="erase"' in await page(web, "/jobs/red/tick")
+    deletion = asking("JobService/DeleteJob", {"name": job.name})
+    assert 'name="erase"' in await page(web, "/dialog", deletion)
     await web.client.delete_job(job.name, cancel_active_runs=True)
     await asyncio.sleep(1.1)  # One of its times passes.
     await web.client.create_job(job)
     assert "tocsin job repair red/tick --gap" in await page(web, "/grid?job=red/tick")
     period = {"parent": job.name, "fromTime": "2020-01-01T00:00:00Z"}
-    plan = await page(web, "/undone/plan", period)
+    plan = await page(web, "/dialog", asking("JobService/RepairUndone", period))
     assert re.search(r"tocsin job repair red/tick --from \S+ --to \S+ --gap", plan)

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.billing_site import CUSTOMERS, billing  # noqa: F401
-from tests.support.dashboard import Pages, dashboard
+from tests.support.dashboard import Pages, asking, dashboard
 from tests.support.old_schemas import leading_at
 from tests.web.test_failures import ONCE, site, text  # noqa: F401
 from tocsin import Cron, Worker
@@ -19,6 +19,8 @@ from tocsin_node.web.pages.view import View
 
 # ruff: noqa: F811
 
+REPAIR = "JobService/RepairUndone"
+TRIGGER = "JobService/TriggerJob", {"name": "default/ingest"}
 PAGE = "/jobs/default/ingest"
 ALL_CLEAR = "Nothing needs attention"
 
@@ -69,14 +71,14 @@ async def test_showing_a_plan_starts_nothing(site):
     await site.create("ingest", **ONCE)
     await trigger(site)
     body = {"parent": "default/ingest", "validateOnly": False}
-    assert "start 1 run with its usual key" in await site.post("/undone/plan", body)
+    assert "start 1 run with its usual key" in await site.dialog(REPAIR, body)
     await site.cluster.advance(5)
     assert site.started == ["ingest"]
     for bad in {"parent": 1}, {"parent": "A B"}, {"unknown": ""}:
-        await site.post("/undone/plan", bad, status=400)
-    await site.post("/undone/plan", {"parent": "other"}, status=404)
+        await site.post("/dialog", asking(REPAIR, bad), status=400)
+    assert "no job in namespace other" in (await site.dialog(REPAIR, {"parent": "other"})).lower()
     await site.create("other/idle")
-    assert "Confirm" not in await site.post("/undone/plan", {"parent": "other"})
+    assert "data-possible" not in await site.dialog(REPAIR, {"parent": "other"})
 
 
 @pytest.mark.parametrize("keep_runs", [1, 100])
@@ -187,12 +189,12 @@ def fail_lists(monkeypatch, error):
 async def test_a_list_that_cannot_be_read_is_not_called_empty(site, monkeypatch):
     await site.create("ingest")
     assert ALL_CLEAR in await site.page("/")
-    assert "Trigger it?" not in await site.page(PAGE)
+    assert "undone work" not in await site.dialog(*TRIGGER)
     fail_lists(monkeypatch, Unavailable("the leader is busy"))
     assert ALL_CLEAR not in await site.page("/")
     for path in "/", PAGE:
         assert "The list could not be read: the leader is busy" in text(await site.page(path))
-    assert "may have undone work" in await site.page(PAGE)
+    assert "may have undone work" in await site.dialog(*TRIGGER)
 
 
 async def test_a_list_that_lacks_a_shard_is_not_called_empty(site, monkeypatch):
@@ -256,11 +258,14 @@ async def test_work_from_before_the_upgrade_keeps_its_advice_and_buttons(monkeyp
 
 async def test_a_trigger_asks_first_while_work_is_undone(site):
     await site.create("ingest", **ONCE)
-    paths = PAGE, f"{PAGE}/trigger", "/jobs"
-    assert not [path for path in paths if "has undone work" in await site.page(path)]
+    assert "has undone work" not in await site.dialog(*TRIGGER)
     await trigger(site)
-    for path in paths:
-        assert "default/ingest has undone work" in await site.page(path)
+    rpc, body = TRIGGER
+    pressed = asking(rpc, body) | {"options": None}
+    for asked in pressed, pressed | {"body": {}, "selected": [body["name"]]}:
+        assert "default/ingest has undone work" in await site.post("/dialog", asked)
+    await site.cluster.advance(5)
+    assert site.started == ["ingest"]
 
 
 async def test_a_viewer_gets_the_list_and_no_button(site, monkeypatch):

@@ -24,7 +24,13 @@ async def test_an_unrepaired_time_and_dropped_runs_are_listed_until_dismissed(we
 
     for path in "/", "/jobs/red/extract":
         text = await page(web, path)
-        for part in "Jan 1 2020", ">Dropped<", "1 triggered run", "data-plan", "/DismissFailures":
+        for part in (
+            "Jan 1 2020",
+            ">Dropped<",
+            "1 triggered run",
+            "/RepairUndone",
+            "/DismissFailures",
+        ):
             assert part in text
     assert "2 undone" in await page(web, "/jobs")
     report = await tocsin(web, "doctor")

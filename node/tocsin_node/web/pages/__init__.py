@@ -1,4 +1,4 @@
-"""The dashboard's pages. They only read; their buttons call the HTTP API."""
+"""The dashboard's pages. They only read; their buttons go through `dialogs`."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ from tocsin_node.web.pages import (
     calendar_editor,
     calendars,
     cluster,
-    deletion,
+    dialogs,
     editor,
     graph,
     grid,
@@ -20,7 +20,6 @@ from tocsin_node.web.pages import (
     subscriptions,
     tokens,
     trigger,
-    undone,
     usage,
 )
 from tocsin_node.web.pages.frame import login, page
@@ -38,13 +37,12 @@ ROUTES = [
     Route(_JOB + "/graph", page(graph.graph)),
     Route(_JOB + "/history", page(history.history)),
     Route(_JOB + "/edit", page(editor.edit)),
-    Route(_JOB + "/deletion", deletion.effects, methods=["POST"]),
     Route(_JOB + "/backfill", page(jobs.backfill)),
     Route(_JOB + "/trigger", page(trigger.form)),
     Route("/editor/choices", editor.choices, methods=["POST"]),
     Route("/editor/preview", editor.preview, methods=["POST"]),
     Route("/editor/review", editor.review, methods=["POST"]),
-    Route("/undone/plan", undone.plan, methods=["POST"]),
+    Route("/dialog", dialogs.respond, methods=["POST"]),
     Route("/runs", page(runs.search)),
     Route("/runs/{namespace}/{job}/{run}", page(runs.run)),
     Route("/calendars", page(calendars.calendars)),

@@ -58,7 +58,6 @@ async def search(view: View) -> Response:
             found=found,
             problem="",
             only_namespace=_only_namespace(view, found),
-            trigger_warning=trigger.warning_in_list,
         )
     except InvalidArgument as error:
         return await view.render(
@@ -114,7 +113,7 @@ async def job(view: View) -> Response:
         timers=timers,
         changes=changes,
         backfill=filling.backfill,
-        trigger_warning=trigger.warning(found.job, listing.has_any, [*timers, *runs.runs]),
+        trigger_warns=trigger.has_warnings(found.job, listing.has_any, [*timers, *runs.runs]),
         has_input=trigger.has_input(view, found.job, [*timers, *runs.runs]),
         params=[describe(from_param(each)) for each in found.job.params],
         preview=preview,

@@ -13,7 +13,7 @@ from tocsin._specs.job_words import input_words
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.admission.due import AHEAD_MS_MAX
-from tocsin_node.core.model import CHILD_MARK, LISTING
+from tocsin_node.core.model import CHILD_MARK
 from tocsin_node.web.pages import undone, undone_buttons
 from tocsin_node.web.pages.view import View
 
@@ -110,8 +110,6 @@ async def run(view: View) -> Response:
         run=found,
         offered=undone_buttons.of_run(found, stuck),
         stuck=stuck,
-        open_parts=_open_parts(found),
-        run_anyway=_run_anyway(found),
         key_term=key_term(found.key),
         job=job,
         has_dependants=has_dependants,
@@ -119,23 +117,6 @@ async def run(view: View) -> Response:
         selected=selected,
         work=work,
     )
-
-
-def _run_anyway(run: run_pb2.Run) -> str:
-    """The question before a dismissed run is retried, with the note and the parts that it runs."""
-    note = next((each.note for each in run.dismissals if not each.part), "")
-    question = f"This run was dismissed ({note})" if note else "This run was dismissed"
-    question += ", so its work may have been done by hand, or may not be wanted."
-    if parts := _open_parts(run):
-        is_complete = len(parts) >= run.children.failed_count + run.children.cancelled_count
-        question += f" A retry runs {', '.join(parts)}{'' if is_complete else ' and more'}."
-    return f"{question} Run it anyway?"
-
-
-def _open_parts(run: run_pb2.Run) -> list[str]:
-    """Some of the parts that can be dismissed by themselves."""
-    names = (*run.children.failed, *run.children.unfinished, *run.children.cancelled)
-    return [name for name in dict.fromkeys(names) if name != LISTING]
 
 
 async def _children(view: View, parent: run_pb2.Run) -> list[run_pb2.Run]:

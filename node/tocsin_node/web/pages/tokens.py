@@ -3,6 +3,7 @@
 from starlette.responses import Response
 
 from tocsin._transport import credentials
+from tocsin.errors import NotFound
 from tocsin.v1 import access_pb2
 from tocsin_node.service.access.caller import ALL, Role
 from tocsin_node.web.pages.view import View
@@ -33,6 +34,16 @@ async def tokens(view: View) -> Response:
         queues=[queue for each in found.namespaces for queue in each.queues],
         connection=_connection(view.settings),
     )
+
+
+async def find(view: View, token_id: str) -> access_pb2.Token:
+    """A token of one of the user's teams. Raises NotFound."""
+    scopes = view.caller.scopes[Role.OWNER]
+    for team in [""] if ALL in scopes else sorted(scopes):
+        for token in (await _list_access(view, team)).tokens:
+            if token.id == token_id:
+                return token
+    raise NotFound(f"no token {token_id}")
 
 
 async def _list_access(view: View, team: str) -> access_pb2.ListAccessResponse:

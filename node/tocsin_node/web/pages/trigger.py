@@ -30,33 +30,35 @@ class Stored(NamedTuple):
 async def form(view: View) -> Response:
     view.require("operator", view.name)
     job = (await view.get(job_pb2.GetJobRequest(name=view.name))).job
-    has_undone = await undone.has_any(view, job.name)
+    stored = stored_of(view, job, await _recent_runs(view, job))
+    return await view.render("trigger", job=job, stored=stored, has_dates=_has_dates(job))
+
+
+async def warnings(view: View, job: job_pb2.Job, request: job_pb2.TriggerJobRequest) -> list[str]:
+    """What to know before this trigger. The test of a subscription repeats no work."""
+    if job.HasField("notify"):
+        return []
+    found = []
+    if not request.args and _is_on_demand(job):
+        found.append(_arguments_warning(job, await _recent_runs(view, job)))
+    if not request.only:
+        found.append(_parts_warning(job))
+    found.append(_undone_warning(job, await undone.has_any(view, job.name)))
+    return list(filter(None, found))
+
+
+async def _recent_runs(view: View, job: job_pb2.Job) -> list[run_pb2.Run]:
     request = run_pb2.ListRunsRequest(
         parent=job.name, page_size=RUNS_READ, with_small_payloads=True
     )
-    runs = (await view.get(request)).runs
-    return await view.render(
-        "trigger",
-        job=job,
-        stored=stored_of(view, job, runs),
-        has_dates=_has_dates(job),
-        arguments_warning=_arguments_warning(job, runs),
-        warning=" ".join(filter(None, (_parts_warning(job), _undone_warning(job, has_undone)))),
-        partial_warning=_undone_warning(job, has_undone),
+    return list((await view.get(request)).runs)
+
+
+def has_warnings(job: job_pb2.Job, has_undone: bool | None, runs: Iterable[run_pb2.Run]) -> bool:
+    """`has_undone` is None if the list of undone work could not be read. `runs` are recent ones."""
+    return any(
+        (_arguments_warning(job, runs), _parts_warning(job), _undone_warning(job, has_undone))
     )
-
-
-def warning(job: job_pb2.Job, has_undone: bool | None, runs: Iterable[run_pb2.Run] = ()) -> str:
-    """What to know before triggering a job; "" if there is no reason to ask.
-
-    `has_undone` is None if the list of undone work could not be read. `runs` are recent ones.
-    """
-    warnings = _arguments_warning(job, runs), _parts_warning(job), _undone_warning(job, has_undone)
-    return " ".join(filter(None, warnings))
-
-
-def warning_in_list(job: job_pb2.Job) -> str:
-    return warning(job, bool(job.undone_count or job.quiet_undone_count))
 
 
 def _arguments_warning(job: job_pb2.Job, runs: Iterable[run_pb2.Run]) -> str:

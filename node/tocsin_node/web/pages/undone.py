@@ -1,4 +1,4 @@
-"""The list of undone work as the overview and a job's page show it, and the plan of a repair."""
+"""The list of undone work as the overview and a job's page show it."""
 
 import asyncio
 from collections.abc import Sequence
@@ -6,21 +6,14 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Any
 
-from starlette.requests import Request
-from starlette.responses import Response
-
-from tocsin import _advice
-from tocsin._transport.retry import new_request_id
 from tocsin.errors import ApiError, InvalidArgument, NotAllowed
 from tocsin.v1 import job_pb2, run_pb2
-from tocsin_node.web import guards, request_json
 from tocsin_node.web.pages import undone_buttons
 from tocsin_node.web.pages.undone_buttons import Buttons
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 25
 ROWS_PER_JOB = 5  # on the overview, so that one job cannot hide the others
-PLAN_REQUEST_BYTES_MAX = 4096
 
 # The query parameters that hold the page tokens.
 LOUD_PAGE = "undone_page"
@@ -110,19 +103,6 @@ async def stuck_row(view: View, run: run_pb2.Run) -> job_pb2.UndoneWork | None:
         if row.kind == "stuck" and is_own:
             return row
     return None
-
-
-async def plan(request: Request) -> Response:
-    """Takes a `RepairUndoneRequest`, and returns its plan with a button that starts it."""
-    view = View(request)
-    await view.identify()  # before any parsing
-    body = await guards.read_object(request, PLAN_REQUEST_BYTES_MAX)
-    asked = request_json.parse(body, job_pb2.RepairUndoneRequest.DESCRIPTOR)
-    asked.validate_only = True
-    asked.request_id = new_request_id()
-    found = (await view.call(asked)).plan
-    summary = _advice.plan_summary(found, gap=asked.gap)
-    return await view.render("_plan", plan=found, summary=summary, body=body)
 
 
 async def _pages(view: View, parent: str) -> Sequence[job_pb2.ListUndoneResponse]:

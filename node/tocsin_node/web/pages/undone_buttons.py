@@ -9,16 +9,11 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from tocsin import _advice
 from tocsin.v1.job_pb2 import Advice, UndoneWork
 from tocsin.v1.run_pb2 import RUN_STATE_LEASED, RUN_STATE_PENDING, RUN_STATE_SUCCEEDED, Run
-from tocsin_node.core.model import CHILD_MARK
 from tocsin_node.core.undone import Kind
 
 REPAIR = "JobService/RepairUndone"
 DISMISS = "JobService/DismissFailures"
 
-_UNTIL_STOPPED = (
-    "an attempt may already have had its effect. If it still succeeds, that counts, and the jobs "
-    f"after it can start. {_advice.BLOCKED_HANDLER.capitalize()}."
-)
 _UNFINISHED = (Kind.STUCK, Kind.RETRYING, Kind.FAILING)
 _LEFT_BY_REPAIR = (
     Kind.GAP,
@@ -33,12 +28,11 @@ _LEFT_BY_REPAIR = (
 
 @dataclass(frozen=True, slots=True)
 class Button:
-    """A button that calls the API after a question. `REPAIR` shows its plan instead."""
+    """The request that a button plans; see `dialogs`."""
 
     label: str
     rpc: str
     body: dict[str, Any]
-    question: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,8 +56,7 @@ def of_job(rows: Sequence[UndoneWork], *, is_whole: bool) -> Buttons:
 
 def retry(label: str, run: str) -> Button:
     body = {"names": [run], "currentDefinition": True}
-    question = f"Retry {run} with the job's current definition?"
-    return Button(label, "RunService/RetryRuns", body, question)
+    return Button(label, "RunService/RetryRuns", body)
 
 
 def of_run(run: Run, stuck: UndoneWork | None) -> Buttons:
@@ -72,25 +65,17 @@ def of_run(run: Run, stuck: UndoneWork | None) -> Buttons:
         return Buttons()
     repair = Button("Repair", REPAIR, {"parent": run.name.rpartition("/")[0], "run": run.name})
     if run.HasField("end_time"):
-        dismiss = dismiss_run(run.name, run.key, is_unfinished=False)
-        return Buttons(repair, dismiss) if run.undone else Buttons()
+        return Buttons(repair, dismiss_run(run.name)) if run.undone else Buttons()
     is_started = run.state != RUN_STATE_PENDING
     if run.cancel_requested or not (is_started or run.undone or run.awaits_needs or stuck):
         return Buttons()
-    dismiss = dismiss_run(run.name, run.key, is_unfinished=True)
     can_restart = run.state == RUN_STATE_LEASED or (stuck is not None and _repair(stuck))
-    return Buttons(repair if can_restart else None, dismiss)
+    return Buttons(repair if can_restart else None, dismiss_run(run.name))
 
 
-def dismiss_run(name: str, key: str, *, is_unfinished: bool) -> Button:
-    """`name` is that of a run or a part, and `key` that of a timer."""
-    job = name.rpartition("/")[0]
-    question = f"Dismiss {f'{key} of {job}' if key else name}? It will not run again."
-    if CHILD_MARK in name:
-        question += " Its run can then succeed, and start the jobs after it."
-    if is_unfinished:
-        question += f" This stops it, but {_UNTIL_STOPPED}"
-    return Button("Dismiss", DISMISS, {"name": job, "run": name}, question)
+def dismiss_run(name: str) -> Button:
+    """`name` is that of a run or a part."""
+    return Button("Dismiss", DISMISS, {"name": name.rpartition("/")[0], "run": name})
 
 
 def repair_period(label: str, job: str, first: str, last: str) -> Button:
@@ -135,34 +120,24 @@ def repair_all(rows: Sequence[UndoneWork]) -> Button | None:
 def _dismiss(row: UndoneWork) -> Button | None:
     is_earlier_time = row.before_upgrade and row.HasField("from_time")
     if row.run and not is_earlier_time:
-        return dismiss_run(row.run, row.key, is_unfinished=row.running or row.kind in _UNFINISHED)
+        return dismiss_run(row.run)
     if not row.HasField("from_time"):
         return None
     first, last = _period(row)
-    period = f"for {first}" if first == last else f"from {first} to {last}"
-    question = f"Dismiss all undone work of {row.job} {period}? It will not run."
     body = {"name": row.job, "fromTime": first, "toTime": last}
-    return Button("Dismiss", DISMISS, body, question)
+    return Button("Dismiss", DISMISS, body)
 
 
 def _dismiss_all(rows: Sequence[UndoneWork], *, is_whole: bool) -> Button | None:
     ended = [row for row in rows if row.kind not in _UNFINISHED]
     if not ended:
         return None
-    job = rows[0].job
-    body = {"name": job}
-    scope = "including any that this page does not show"
+    body = {"name": rows[0].job}
     # Only a dismissal without a period covers dropped runs.
     if is_whole and all(row.kind != Kind.DROPPED for row in rows):
         last = max(map(_last_time, ended), key=Timestamp.ToNanoseconds)
         body["toTime"] = last.ToJsonString()  # so that a later failure stays listed
-        scope = f"up to {body['toTime']}, including any that pages nobody"
-    question = f"Dismiss all undone work of {job}, {scope}? It will not run, and nothing starts."
-    if any(row.running for row in rows):
-        question += f" This stops its repair, but {_UNTIL_STOPPED}"
-    if any(not row.running for row in rows if row.kind in _UNFINISHED):
-        question += " A stuck or failing run continues, unless it is a repair."
-    return Button("Dismiss all", DISMISS, body, question)
+    return Button("Dismiss all", DISMISS, body)
 
 
 def _period(row: UndoneWork) -> tuple[str, str]:

@@ -26,7 +26,7 @@ async def usage(view: View) -> Response:
             "namespace",
             usage=only,
             pause=await _pause(view, only),
-            outdated=await _outdated(view, only),
+            outdated=await outdated(view, only.name) if only.paused else [],
         )
     return await view.render("usage", found=found)
 
@@ -39,12 +39,12 @@ async def _pause(view: View, usage: usage_pb2.NamespaceUsage) -> Any:
     return (await view.scan(request)).queue
 
 
-async def _outdated(view: View, usage: usage_pb2.NamespaceUsage) -> list[job_pb2.ReconciledJob]:
+async def outdated(view: View, namespace: str) -> list[job_pb2.ReconciledJob]:
     """The jobs whose replaced or removed definitions a resume would start."""
-    if not (usage.paused and view.offers("operator", usage.name)):
+    if not view.offers("operator", namespace):
         return []
     request = job_pb2.ReconcileRunsRequest(
-        parent=usage.name, request_id=new_request_id(), validate_only=True
+        parent=namespace, request_id=new_request_id(), validate_only=True
     )
     try:
         found = await view.call(request)

@@ -42,8 +42,6 @@ export async function post(path, body = {}) {
 /** A message as nodes, with the login link if it needs one. */
 export const linked = (text) => (text.includes(LOGGED_OUT) ? [text, " ", element("a", { href: "/login", target: "_blank", textContent: "Log in" })] : [text]);
 
-export const counted = (count, noun) => `${Number(count).toLocaleString("en")} ${noun}${Number(count) === 1 ? "" : "s"}`;
-
 export function toast(text, tone = "succeeded") {
   const notice = element("p", { className: `notice ${tone}` });
   notice.append(...linked(text));

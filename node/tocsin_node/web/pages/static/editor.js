@@ -1,6 +1,8 @@
 // The editor of jobs, subscriptions and calendars. The server renders the preview and the review, and escapes their text.
+import { act } from "./actions.js";
 import { startChoices } from "./choices.js";
-import { $, $$, debounced, on, post } from "./common.js";
+import { $, $$, debounced, element, on, post, showFailure } from "./common.js";
+import { forget, requestId, wasSent } from "./dialog.js";
 import { showProblems } from "./forms.js";
 
 export function startEditor(form) {
@@ -51,6 +53,36 @@ export function startEditor(form) {
     $("#review").showModal();
   }
 
+  // The leader refuses the request after any other edit, because it has the version that was reviewed.
+  // Warnings depend on runs too, so they are read again, unless an earlier try may have saved the form.
+  async function save({ rpc, body, then }) {
+    const request = { rpc, body: JSON.parse(body) };
+    if (!wasSent(request) && (await showFurtherWarnings())) return null;
+    await post(`/v1/${rpc}`, { requestId: requestId(request), ...request.body });
+    forget(request);
+    return { page: then };
+  }
+
+  async function showFurtherWarnings() {
+    const answer = await post(`${form.dataset.path}/review`, values());
+    if (answer.headers.get("Content-Type") === "application/json") {
+      throw new Error((await answer.json()).problems.map(({ message }) => message).join("\n"));
+    }
+    const fresh = element("div", { innerHTML: await answer.text() });
+    if ($$(".warning", fresh).length <= $$("#review .warning").length) return false;
+    $("#review").replaceChildren(...fresh.childNodes);
+    $("#review [autofocus]").focus();
+    return true;
+  }
+
+  on("click", "#review [data-then]", (button, event) => {
+    if (event.detail > 1) return; // It would accept a warning that the first click has just shown.
+    act(button, () => save(button.dataset)).catch((error) => {
+      if (error.reason !== "ETAG_MISMATCH") return showFailure($("#review"), error.message);
+      $("#review").close();
+      form.requestSubmit();
+    });
+  });
   on("click", "[data-add]", (button) => {
     const template = $("template", button.parentNode);
     template.insertAdjacentHTML("beforebegin", template.innerHTML.replaceAll(".NEW.", `.${rowCount++}.`));

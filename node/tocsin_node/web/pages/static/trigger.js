@@ -1,6 +1,7 @@
 // The form that triggers a job with parameters, arguments or variables.
-import { call, confirmed, pageOf } from "./actions.js";
+import { act } from "./actions.js";
 import { $, $$ } from "./common.js";
+import { decide } from "./dialog.js";
 import { invalidFields, problemsOf, showProblems } from "./forms.js";
 
 // A text area changes line endings, so a value that was not edited is taken as the server sent it.
@@ -23,8 +24,7 @@ function bodyOf(form) {
     else args.push(`${JSON.stringify(name)}: ${dataset.kind === "json" ? value : JSON.stringify(value)}`);
   }
   const again = Boolean($("[name=again]:checked", form));
-  const ignorePause = Boolean($("[name=ignorePause]:checked", form));
-  return { name: form.dataset.job, params, env, only, again, ignorePause, args: args.length ? `{${args.join(", ")}}` : "" };
+  return { name: form.dataset.job, params, env, only, again, args: args.length ? `{${args.join(", ")}}` : "" };
 }
 
 // The text itself is sent, because parsing would round large integers.
@@ -38,22 +38,11 @@ function checkJson(field) {
 }
 
 export function startTrigger(form) {
-  form.onsubmit = async (event) => {
+  form.onsubmit = (event) => {
     event.preventDefault();
     $$("[data-kind=json]", form).forEach(checkJson);
     if (!form.checkValidity()) return showProblems(form, invalidFields(form));
-    const body = bodyOf(form);
-    const repeats = body.only.length ? form.dataset.partialWarning : form.dataset.warning;
-    const warning = `${body.args ? "" : form.dataset.argumentsWarning} ${repeats}`.trim();
-    if (warning && !(await confirmed(`${warning} Trigger it?`))) return;
-    const button = $(".primary", form);
-    button.disabled = true;
-    try {
-      const { run } = await call("JobService/TriggerJob", body);
-      location.assign(pageOf(run));
-    } catch (error) {
-      showProblems(form, problemsOf(form, error));
-    }
-    button.disabled = false;
+    const request = { rpc: "JobService/TriggerJob", body: bodyOf(form) };
+    act($(".primary", form), () => decide(request)).catch((error) => showProblems(form, problemsOf(form, error)));
   };
 }

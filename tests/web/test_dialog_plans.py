@@ -1,0 +1,95 @@
+"""The leader carries out a confirmed repair or dismissal only while its plan is the same."""
+
+import json
+
+import pytest
+
+from tests.support.dashboard import asking
+from tests.web.test_failures import ONCE, site  # noqa: F401
+from tocsin_node.service.jobs import _dismissals, _repair_undone
+from tocsin_node.web.pages import dialogs
+
+# ruff: noqa: F811
+
+REPAIR = "JobService/RepairUndone", {"parent": "default/ingest"}
+DISMISS = "JobService/DismissFailures", {"name": "default/ingest"}
+DELETE = "JobService/DeleteJob", {"name": "default/ingest"}
+
+
+@pytest.fixture
+async def failed(site):
+    await site.create("ingest", overlap_policy="ALLOW", **ONCE)
+    await site.run("ingest")
+    return site
+
+
+@pytest.mark.parametrize(("rpc", "body"), [REPAIR, DISMISS])
+async def test_a_failure_beyond_the_listed_steps_changes_the_digest(failed, monkeypatch, rpc, body):
+    monkeypatch.setattr(_repair_undone, "STEPS_MAX", 1)
+    monkeypatch.setattr(_dismissals, "DISMISSALS_MAX", 1)
+
+    async def confirmation():
+        plan = await call(failed, rpc, body | {"validateOnly": True})
+        return body | {"planDigest": plan["planDigest"], "requestId": "mine"}
+
+    outdated = await confirmation()
+    await failed.run("ingest")
+    failed.failing.clear()
+    assert (await call(failed, rpc, outdated, 409))["error"]["reason"] == "PLAN_CHANGED"
+    await failed.cluster.advance(5)
+    assert (len(failed.started), len(await failed.client.list_undone())) == (2, 2)
+
+    current = await confirmation()
+    for is_repeat in False, True:
+        answer = await call(failed, rpc, current)
+        assert answer.get("plan", answer)["repeated"] is is_repeat
+        await failed.cluster.advance(5)
+    assert len(failed.started) == (4 if rpc == REPAIR[0] else 2)
+    assert await failed.client.list_undone() == []
+
+
+@pytest.mark.parametrize(("rpc", "body"), [REPAIR, DISMISS, DELETE])
+async def test_the_leader_refuses_a_change_after_the_dialogs_own_check(
+    failed, monkeypatch, rpc, body
+):
+    carry_out = dialogs._carry_out
+
+    async def after_a_change(*args):
+        if rpc == DELETE[0]:
+            await failed.client.trigger("ingest", delay="1d")
+        else:
+            await failed.run("ingest")
+        return await carry_out(*args)
+
+    monkeypatch.setattr(dialogs, "_carry_out", after_a_change)
+    answer = await failed.confirm(await failed.dialog(rpc, body), rpc, body)
+    assert ("1 future timer" if rpc == DELETE[0] else "2 runs") in answer
+    await failed.cluster.advance(5)
+    assert len(await failed.client.list_undone()) == len(failed.started)
+
+
+@pytest.mark.parametrize(("rpc", "body"), [REPAIR, DISMISS])
+async def test_a_digest_of_another_length_is_refused(failed, rpc, body):
+    answer = await call(failed, rpc, body | {"planDigest": "x" * 1_000}, 400)
+    assert "plan_digest" in answer["error"]["message"]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"rpc": "JobService/CreateJob"},
+        {"body": []},
+        {"requestId": "a b"},
+        {"selected": ["default/ingest"] * 101},
+        {"options": {"note": 1}},
+        {"options": {"resumeIn": "1e99"}},
+        {"unknown": True},
+    ],
+)
+async def test_a_dialog_refuses_bad_input(failed, change):
+    asked = asking("JobService/PauseJob", {"name": "default/ingest"})
+    await failed.post("/dialog", asked | change, status=400)
+
+
+async def call(site, rpc, body, status=200):
+    return json.loads(await site.post(f"/v1/{rpc}", body, status))
