@@ -56,8 +56,8 @@ MUTATIONS = (
     ),
     Mutation(
         "failed times beyond the bound become a count",
-        folding.folded,
-        "if len(entries) <= most:",
+        folding.folds,
+        "if entry.time_ms <= since_ms:",
         "if True:",
         noticed_by=_by_sizes("Repairable"),
     ),

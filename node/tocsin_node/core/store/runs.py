@@ -220,10 +220,9 @@ def _outlives_history(state: State, run: Run) -> bool:
     if is_undone(run):
         return True
     # A policy has cancelled it, or it entered the list before schema 13.
-    record = state.undone.get(run.job)
-    if record is None or state.schema < schemas.KEEPS_LISTED_RUNS or not run.origin.is_triggered:
+    if run.job not in state.undone or state.schema < schemas.KEEPS_LISTED_RUNS:
         return False
-    return any(entry.run == run.name for entry in record.entries)
+    return run.origin.is_triggered and bool(state.undone.index(run.job).of_run(run.name))
 
 
 def _passes_keep_runs(state: State, run: Run) -> bool:
@@ -239,11 +238,10 @@ def has_row(state: State, run: Run) -> bool:
     ends = state.failed_runs.jobs.get(job.name)
     if ends is not None and run.name in ends.by_run:
         return ends.by_run[run.name] >= state.runs_dismissed_until_ms(job.name)
-    record = state.undone.get(job.name)
-    if record is None or run.stage.disposal is Disposal.DISMISS:
+    if job.name not in state.undone or run.stage.disposal is Disposal.DISMISS:
         return False
-    own = (entry for entry in record.entries if entry.run == run.name)
-    return any(not entry.is_hidden_by(job.template) for entry in own)
+    index = state.undone.index(job.name)
+    return any(not index.entries[at].is_hidden_by(job.template) for at in index.of_run(run.name))
 
 
 def put_extra(state: State, run: Run) -> None:

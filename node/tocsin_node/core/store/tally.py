@@ -50,6 +50,11 @@ class Tally:
         own = self._namespaces.get(namespace)
         return 0 if own is None else own.amount
 
+    def of_job(self, job: str) -> int:
+        jobs = self._jobs.get(namespace_of(job))
+        own = None if jobs is None else jobs.get(job)
+        return 0 if own is None else own.amount
+
     def largest_job(self, namespace: str = "") -> str:
         """The largest job of a namespace, by default of the largest namespace."""
         return self._jobs[namespace or self._namespaces.largest().name].largest().name

@@ -1,11 +1,19 @@
 """Stores each job's undone work, with the indexes that bound its size and age."""
 
+from itertools import compress
+from operator import attrgetter
+
 import msgspec
 
 from tocsin_node.core.store.by_namespace import ByNamespace
+from tocsin_node.core.store.entry_index import EntryIndex
 from tocsin_node.core.store.pruned_heap import PrunedHeap
 from tocsin_node.core.store.tally import Tally
-from tocsin_node.core.undone import Undone
+from tocsin_node.core.undone import Entry, Undone
+
+SHORT_MAX = 8  # entries of a list whose index is not kept, as many jobs can have such a list
+
+time_of = attrgetter("time_ms")
 
 
 class Ages:
@@ -51,13 +59,20 @@ class UndoneTable(ByNamespace[Undone]):
         deleted: when each deleted job was deleted.
     """
 
-    __slots__ = ("deleted", "name_bytes", "named")
+    __slots__ = ("_indexes", "deleted", "name_bytes", "named")
 
     def __init__(self) -> None:
         super().__init__()
         self.name_bytes = Tally()
         self.named = Ages()
         self.deleted = Ages()
+        self._indexes: dict[str, EntryIndex] = {}
+
+    def index(self, job: str) -> EntryIndex:
+        """The index of a job's entries. Whoever changes it must store its entries at once."""
+        if job in self._indexes:
+            return self._indexes[job]
+        return EntryIndex(self[job].entries if job in self else ())
 
     def __setitem__(self, job: str, record: Undone) -> None:
         self._index(job, record)
@@ -68,18 +83,24 @@ class UndoneTable(ByNamespace[Undone]):
         super().__delitem__(job)
 
     def _index(self, job: str, record: Undone) -> None:
-        before = name_bytes(self[job]) if job in self else 0
-        self.name_bytes.add(job, name_bytes(record) - before)
-        times = (entry.time_ms for entry in record.entries if entry.parts or entry.key)
-        self.named.set(job, min(times, default=0))
+        index = self._indexes.pop(job, None)
+        if index is None or index.entries is not record.entries:
+            index = EntryIndex(record.entries)
+        if len(record.entries) > SHORT_MAX:
+            self._indexes[job] = index
+        sizes = index.column(_name_bytes)
+        size = sum(sizes)
+        self.name_bytes.add(job, size - self.name_bytes.of_job(job))
+        self.named.set(job, min(compress(index.column(time_of), sizes)) if size else 0)
         self.deleted.set(job, record.deleted_ms)
 
 
-def name_bytes(record: Undone) -> int:
-    return sum(len(entry.parts) + len(entry.key) for entry in record.entries)
+def _name_bytes(entry: Entry) -> int:
+    return len(entry.parts) + len(entry.key)
 
 
 def rough_bytes(record: Undone) -> int:
     repeat_count = sum(len(entry.repeats) for entry in record.entries)
     source_bytes = len(msgspec.msgpack.encode(record.sources)) if record.sources else 0
-    return 400 * len(record.entries) + 9 * repeat_count + name_bytes(record) + source_bytes
+    name_bytes = sum(map(_name_bytes, record.entries))
+    return 400 * len(record.entries) + 9 * repeat_count + name_bytes + source_bytes

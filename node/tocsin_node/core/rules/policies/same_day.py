@@ -11,7 +11,8 @@ Neither applies in a pipeline, because the other jobs may need each time.
 
 from tocsin_node.core import dates
 from tocsin_node.core.command import Decision
-from tocsin_node.core.model import Job, Run, RunState
+from tocsin_node.core.model import Job, Period, Run, RunState
+from tocsin_node.core.model.periods import span
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry
@@ -28,14 +29,21 @@ def may_cover(job: Job, run: Run, decision: Decision) -> bool:
     return run.origin.day_start_ms == decision.day_start_ms
 
 
-def outdoes(state: State, run: Run, entry: Entry) -> bool:
-    """Whether an ended run makes up for an entry, because it has done that day since."""
+def done_by(state: State, run: Run) -> Period | None:
+    """The part of its day that an ended run makes up for, if any."""
     origin = run.origin
     if not origin.day_start_ms or run.state is not RunState.SUCCEEDED:
-        return False
+        return None
     if run.stage.ignores_period or not applies(state, state.jobs[run.job]):
+        return None
+    return span(origin.day_start_ms, origin.covers_to_ms or 0, 1)
+
+
+def outdoes(state: State, run: Run, entry: Entry) -> bool:
+    """Whether an ended run makes up for an entry, because it has done that day since."""
+    if (done := done_by(state, run)) is None:
         return False
-    if entry.period is None or entry.is_count or entry.day_rule != origin.day_rule:
+    if entry.period is None or entry.is_count or entry.day_rule != run.origin.day_rule:
         return False
     from_ms, to_ms = entry.bounds_ms
-    return origin.day_start_ms <= from_ms and to_ms <= (origin.covers_to_ms or 0)
+    return done.from_ms <= from_ms and to_ms <= done.to_ms

@@ -2,50 +2,69 @@
 
 A job that keeps failing leaves entries that differ only in their times. One of them can stand for
 the others, whose times it lists in `Entry.repeats`. The list shows a row for each time as before.
-A rule "opens" an entry to read or change one of its times, and `undone.put` folds it again.
+A rule "opens" an entry to read or change one of its times, and storing it folds it again.
 """
 
+import hashlib
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from datetime import datetime
+from operator import attrgetter
 
+import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core.model import SECOND_MS, Period, utc_name
 from tocsin_node.core.model.periods import single
+from tocsin_node.core.store.entry_index import Changes, EntryIndex
 from tocsin_node.core.undone import Entry, at_time
 
 REPEATS_MAX = 99  # so that one entry stands for up to 100 rows
 
 _TIME = re.compile(r"[0-9]{8}T[0-9]{6}Z")
+_weight = attrgetter("weight")
 
 
-def folded(entries: list[Entry], most: int, since_ms: int) -> list[Entry]:
-    """Folds the oldest of some sorted entries until there are only `most`, or no two are alike.
+def folds(index: EntryIndex, excess_count: int, since_ms: int) -> Changes:
+    """Folds the oldest entries until there are `excess_count` fewer, or no two are alike.
 
     Args:
         since_ms: only later entries are folded, because the team may not see the others.
     """
-    if len(entries) <= most:
-        return entries
-    excess_count = len(entries) - most
-    kept: list[Entry] = []
-    places: dict[Entry, int] = {}  # by pattern, where `kept` has an entry with room
-    for entry in entries:
-        if not (excess_count and _has_room(entry) and entry.time_ms > since_ms):
-            kept.append(entry)
+    patterns, weights = index.column(_pattern), index.column(_weight)
+    changes: dict[int, tuple[Entry, ...]] = {}
+    rooms: dict[bytes, tuple[int, int]] = {}  # by pattern, the position and weight of an entry
+    for at in index.shared(_pattern):
+        entry = index.entries[at]
+        if entry.time_ms <= since_ms:
             continue
-        pattern = replace(at_time(entry, 0), time_ms=0, place=None)
-        at = places.get(pattern)
-        if at is None or kept[at].weight + entry.weight > REPEATS_MAX + 1:
-            places[pattern] = len(kept)
-            kept.append(entry)
-        else:
-            both = _with_times(kept[at], sorted(_times(kept[at]) + _times(entry)))
-            kept[at] = replace(both, time_ms=max(both.time_ms, entry.time_ms))
-            excess_count -= 1
-    return kept
+        first_at, weight = rooms.get(patterns[at], (at, REPEATS_MAX + 1))
+        weight += weights[at]
+        if weight > REPEATS_MAX + 1:
+            rooms[patterns[at]] = at, weights[at]
+            continue
+        rooms[patterns[at]] = first_at, weight
+        (first,) = changes.get(first_at, (index.entries[first_at],))
+        changes[first_at] = (_joined(first, entry),)
+        changes[at] = ()
+        excess_count -= 1
+        if not excess_count:
+            break
+    return changes
+
+
+def _pattern(entry: Entry) -> bytes:
+    """A digest that is equal for entries that can be folded into one; empty without room."""
+    if entry.policy is not None or not _has_room(entry):
+        return b""
+    timeless = replace(at_time(entry, 0), time_ms=0, place=None)
+    return hashlib.blake2b(msgspec.msgpack.encode(timeless), digest_size=16).digest()
+
+
+def _joined(first: Entry, second: Entry) -> Entry:
+    both = _with_times(first, sorted(_times(first) + _times(second)))
+    return replace(both, time_ms=max(both.time_ms, second.time_ms))
 
 
 def _has_room(entry: Entry) -> bool:
@@ -67,16 +86,16 @@ def opened(entries: Iterable[Entry], period: Period | None) -> Iterator[Entry]:
             yield at_time(entry, time_ms)
 
 
-def opened_for_run(entries: tuple[Entry, ...], run: str) -> Iterable[Entry]:
-    """Like `opened`, for the time in a run's name."""
+def time_in_name(run: str) -> Period | None:
+    """The time under which a run may be folded."""
     found = _TIME.search(run.rpartition("/")[2])
     if found is None:
-        return entries
+        return None
     try:
         time_s = int(datetime.fromisoformat(found[0]).timestamp())
     except ValueError:  # The id of a trigger's request can look like a time.
-        return entries
-    return opened(entries, single(time_s * SECOND_MS))
+        return None
+    return single(time_s * SECOND_MS)
 
 
 def outside(entry: Entry, period: Period) -> list[Entry]:

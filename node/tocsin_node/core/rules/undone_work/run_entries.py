@@ -3,11 +3,12 @@
 from msgspec.structs import replace
 
 from tocsin_node.core import dates, schemas
-from tocsin_node.core.model import Family, Period, Run
+from tocsin_node.core.model import Family, Period, Run, RunState
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.policies import same_day
 from tocsin_node.core.rules.undone_work import folding, same_work, undone
 from tocsin_node.core.store import after_results, kept_days, places
+from tocsin_node.core.store.entry_index import EntryIndex
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, split_of, with_parts, without
 
@@ -84,16 +85,36 @@ def enter(state: State, run: Run, kind: Kind, reason: str = "") -> None:
 
 def settle(state: State, run: Run) -> None:
     """Removes the work that a run has done, or that another record now has."""
+    if run.job not in state.undone:
+        return
+    index, changes = state.undone.index(run.job), dict[int, list[Entry]]()
+    for at in _may_settle(state, run, index):
+        entry = index.entries[at]
+        if (left := _left_by(state, run, entry)) != [entry]:
+            changes[at] = left
+    if changes:
+        undone.put_changes(state, run.job, changes)
+
+
+def _may_settle(state: State, run: Run, index: EntryIndex) -> list[int]:
+    """The positions of all entries that `_left_by` could change."""
+    found = {*index.of_run(run.name), *index.near(run.origin.period)}
+    if run.state is RunState.SUCCEEDED:
+        found.update(undone.latest_only_in(index), index.near(same_day.done_by(state, run)))
+    return sorted(found)
+
+
+def _left_by(state: State, run: Run, stored: Entry) -> list[Entry]:
     period = run.origin.period
     upstream_job = after_results.upstream_job(run)
     left: list[Entry | None] = []
-    for entry in folding.opened(undone.all_entries(state, run.job), period):
+    for entry in folding.opened([stored], period):
         if entry.run == run.name or (entry.latest_only and same_work.outdoes(state, run, entry)):
             continue
         if same_day.outdoes(state, run, entry):
             continue
         left.append(entry if period is None else _without(entry, period, upstream_job))
-    undone.put_if_changed(state, run.job, list(filter(None, left)))
+    return list(filter(None, left))
 
 
 def _without(entry: Entry, period: Period, upstream_job: str) -> Entry | None:

@@ -7,6 +7,8 @@ A latest-only job's time     A whole success for a later time, or for a later tr
 A triggered run with a key   The cancellation of that key. Under `per_key`, also a newer run.
 """
 
+from operator import attrgetter
+
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Cause, Disposal, KeyState, Overlap, Run, RunState, changed
 from tocsin_node.core.rules.by_request import params
@@ -17,6 +19,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry
 
 _ON_THE_LIST = Disposal.LIST, Disposal.RETRY, Disposal.KEEP
+_key = attrgetter("key")
 
 
 # -- scheduled times
@@ -70,9 +73,8 @@ def key_set_again(state: State, job: str, key: str) -> None:
 
 def settle_key(state: State, job: str, key: str) -> None:
     """Takes all runs of a key off the list."""
-    if key and job in state.undone:
-        others = [entry for entry in undone.all_entries(state, job) if entry.key != key]
-        undone.put_if_changed(state, job, others)
+    if key and job in state.undone and (own := state.undone.index(job).where(_key, key)):
+        undone.put_changes(state, job, dict.fromkeys(own, ()))
     if state.schema < schemas.SAME_WORK_SETTLES:
         return  # `KeyState` alone took a run off the list.
     unfinished = sorted(state.keyed.unfinished.get((job, key), ()))

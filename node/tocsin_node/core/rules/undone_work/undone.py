@@ -14,7 +14,9 @@ written_off.py tells afterwards which work is dismissed.
 docs/internals/undone.md has the design.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
+from itertools import chain, compress, islice
+from operator import attrgetter, not_
 
 from msgspec.structs import replace
 
@@ -23,6 +25,7 @@ from tocsin_node.core.model import (
     Job,
     Misfire,
     Overlap,
+    Period,
     namespace_of,
 )
 from tocsin_node.core.model.periods import single, span
@@ -30,11 +33,18 @@ from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.rules.undone_work import folding
+from tocsin_node.core.store.entry_index import Changes, EntryIndex, rank
 from tocsin_node.core.store.state import State
+from tocsin_node.core.store.undone import time_of
 from tocsin_node.core.undone import Entry, Kind, Source, Undone
 
 ENTRIES_MAX = 1_000  # of one job; older entries are folded, or else become one count
 CANCELLED_MAX = 100  # further entries of one job, for triggered runs that a policy has cancelled
+
+_is_count = attrgetter("is_count")
+_is_latest_only = attrgetter("latest_only")
+_is_quiet = attrgetter("quiet")
+_version = attrgetter("version")
 
 
 # -- reading
@@ -51,7 +61,10 @@ def all_entries(state: State, job: str) -> tuple[Entry, ...]:
 
 def entries(state: State, job: str) -> tuple[Entry, ...]:
     """A job's entries, without those of an earlier team, or of a policy that it still has."""
-    stored = all_entries(state, job)
+    return _shown(state, job, all_entries(state, job))
+
+
+def _shown(state: State, job: str, stored: tuple[Entry, ...]) -> tuple[Entry, ...]:
     if not stored:
         return ()
     if stored[0].policy is not None and job in state.jobs:
@@ -63,8 +76,17 @@ def entries(state: State, job: str) -> tuple[Entry, ...]:
     return tuple(entry for entry in stored if entry.time_ms > handover_ms)
 
 
+def _opened(state: State, job: str, period: Period | None, run: str | None) -> Iterable[Entry]:
+    """Those of `entries` that may have a time in a period or a run's name, each opened."""
+    if job not in state.undone:
+        return ()
+    index = state.undone.index(job)
+    found = index.near(period) if run is None else sorted({*index.near(period), *index.of_run(run)})
+    return folding.opened(_shown(state, job, tuple(index.entries[at] for at in found)), period)
+
+
 def entry_of_run(state: State, job: str, run: str) -> Entry | None:
-    for entry in folding.opened_for_run(entries(state, job), run):
+    for entry in _opened(state, job, folding.time_in_name(run), run):
         if entry.run == run:
             return entry
     return None
@@ -72,7 +94,7 @@ def entry_of_run(state: State, job: str, run: str) -> Entry | None:
 
 def entry_at(state: State, job: str, time_ms: int, upstream_job: str = "") -> Entry | None:
     """The entry that leaves a nominal time undone. An inherited time needs its `upstream_job`."""
-    for entry in folding.opened(entries(state, job), single(time_ms)):
+    for entry in _opened(state, job, single(time_ms), None):
         if entry.has(time_ms) and is_of_series(entry, upstream_job):
             return entry
     return None
@@ -86,9 +108,23 @@ def source_of(state: State, job: str, entry: Entry) -> Source | None:
 
 def count(state: State, job: str) -> int:
     """How many entries, triggered runs and dropped runs of a job need attention."""
-    stored = sum(entry.weight for entry in entries(state, job) if not entry.quiet)
+    stored = _loud_count(state, job) if job in state.undone else 0
     triggered = failed_runs.listed_count(state, job) + failed_runs.retried_count(state, job)
     return stored + triggered + failed_runs.dropped_count(state, job)
+
+
+def _loud_count(state: State, job: str) -> int:
+    index = state.undone.index(job)
+    start = index.policy_count
+    by_policy = sum(map(_loud_weight, _shown(state, job, index.entries[:start])))
+    weights: Iterable[int] = index.column(_loud_weight)[start:]
+    if handover_ms := offboarding.handover_ms(state, namespace_of(job)):
+        weights = compress(weights, map(handover_ms.__lt__, index.column(time_of)[start:]))
+    return by_policy + sum(weights)
+
+
+def _loud_weight(entry: Entry) -> int:
+    return 0 if entry.quiet else entry.weight
 
 
 def precedes_offboarding(state: State, job: str, run: str, time_ms: int) -> bool:
@@ -154,13 +190,14 @@ def is_of_series(entry: Entry, upstream_job: str) -> bool:
 
 def add(state: State, job: str, new: Entry) -> None:
     """Adds an entry. Of a latest-only job's times, only the newest stays."""
-    stored = all_entries(state, job)
-    if new.latest_only:
-        rivals = (entry.place_ms for entry in stored if entry.latest_only)
-        if max(rivals, default=0) > new.place_ms:
-            return
-        stored = tuple(entry for entry in stored if not entry.latest_only)
-    put(state, job, [*stored, new])
+    index = state.undone.index(job)
+    rivals = latest_only_in(index) if new.latest_only else []
+    if not any(index.entries[at].place_ms > new.place_ms for at in rivals):
+        put_changes(state, job, dict.fromkeys(rivals, ()), new)
+
+
+def latest_only_in(index: EntryIndex) -> list[int]:
+    return index.where(_is_latest_only, True)
 
 
 def add_all(state: State, job: str, new: Iterable[Entry]) -> None:
@@ -176,10 +213,23 @@ def add_all(state: State, job: str, new: Iterable[Entry]) -> None:
 
 def change(state: State, job: str, old: Entry, *new: Entry) -> None:
     """Replaces an entry with others, or with none."""
-    changed: list[Entry] = []
-    for entry in folding.opened(all_entries(state, job), old.period):
-        changed += new if entry == old else (entry,)
-    put(state, job, changed)
+    index = state.undone.index(job)
+    changes: dict[int, list[Entry]] = {}
+    for at in index.of_run(old.run) if old.period is None else index.near(old.period):
+        changes[at] = []
+        for entry in folding.opened([index.entries[at]], old.period):
+            changes[at] += new if entry == old else (entry,)
+    put_changes(state, job, changes)
+
+
+def put_changes(state: State, job: str, changes: Changes, *added: Entry) -> None:
+    """Replaces the entries at some positions of a job's index, and adds others.
+
+    Whatever happens for each run must use this, because `put` passes through the whole list.
+    """
+    index = state.undone.index(job)
+    index.change(changes, added)
+    _store(state, job, index, ())
 
 
 def put_if_changed(state: State, job: str, new: list[Entry]) -> None:
@@ -189,21 +239,23 @@ def put_if_changed(state: State, job: str, new: list[Entry]) -> None:
 
 def put(state: State, job: str, unsorted: Iterable[Entry], *new_sources: Source) -> None:
     """Stores all of a job's entries, with the sources that they name."""
-    by_policy: list[Entry] = []
-    others: list[Entry] = []
-    for entry in sorted(unsorted, key=lambda entry: entry.place_ms):
-        (others if entry.policy is None else by_policy).append(entry)
-    kept = (*_bounded_by_policy(by_policy), *_bounded(state, job, others))
-    if not kept:
+    _store(state, job, EntryIndex(tuple(sorted(unsorted, key=rank))), new_sources)
+
+
+def _store(state: State, job: str, index: EntryIndex, new_sources: tuple[Source, ...]) -> None:
+    if index.policy_count > CANCELLED_MAX:
+        _bound_by_policy(index)
+    if _excess_count(index) and state.schema >= schemas.FOLDS_ROWS:
+        since_ms = state.access.offboarded_ms(namespace_of(job))
+        index.change(folding.folds(index, _excess_count(index), since_ms))
+    if _excess_count(index):
+        _count_oldest(index)
+    if not index.entries:
         state.undone.pop(job)
         return
-    sources = _named(kept, (*record_of(state, job).sources, *new_sources))
-    state.undone[job] = Undone(job, kept, _deleted_ms(state, job), tuple(sources))
-
-
-def _named(kept: tuple[Entry, ...], sources: Iterable[Source]) -> Iterator[Source]:
-    versions = {entry.version for entry in kept}
-    return (source for source in sources if source.version in versions)
+    sources = (*record_of(state, job).sources, *new_sources)
+    named = tuple(source for source in sources if source.version in index.column(_version))
+    state.undone[job] = Undone(job, index.entries, _deleted_ms(state, job), named)
 
 
 def _deleted_ms(state: State, job: str) -> int:
@@ -211,29 +263,42 @@ def _deleted_ms(state: State, job: str) -> int:
     return owner.update_time_ms if owner is not None and owner.deleted else 0
 
 
-def _bounded(state: State, job: str, kept: list[Entry]) -> list[Entry]:
-    """Folds the entries beyond the bound. If that is not enough, the oldest become one count."""
-    older = [kept.pop(0)] if kept and kept[0].is_count else []
-    if state.schema >= schemas.FOLDS_ROWS:
-        kept = folding.folded(kept, ENTRIES_MAX, state.access.offboarded_ms(namespace_of(job)))
-    if len(kept) <= ENTRIES_MAX:
-        return older + kept
-    while len(kept) > ENTRIES_MAX:
-        first_quiet = next((at for at, entry in enumerate(kept) if entry.quiet), 0)
-        older.append(kept.pop(first_quiet))
-    return [counted(older), *kept]
+def _bounded_range(index: EntryIndex) -> range:
+    """The positions to which `ENTRIES_MAX` applies. A count can precede them."""
+    start, end = index.policy_count, len(index.entries)
+    has_count = start < end and index.entries[start].is_count
+    return range(start + has_count, end)
 
 
-def _bounded_by_policy(kept: list[Entry]) -> list[Entry]:
+def _excess_count(index: EntryIndex) -> int:
+    size = len(_bounded_range(index))
+    return size - ENTRIES_MAX if size > ENTRIES_MAX else 0
+
+
+def _count_oldest(index: EntryIndex) -> None:
+    """Replaces the entries beyond the bound with one count. It takes the quiet ones first."""
+    first, bounded = index.policy_count, _bounded_range(index)
+    are_quiet = index.column(_is_quiet)[bounded.start :]
+    oldest = chain(compress(bounded, are_quiet), compress(bounded, map(not_, are_quiet)))
+    taken = [*range(first, bounded.start), *islice(oldest, _excess_count(index))]
+    total = counted([index.entries[at] for at in taken])
+    changes: dict[int, tuple[Entry, ...]] = dict.fromkeys(taken, ())
+    changes[first] = (total,) if first in changes else (total, index.entries[first])
+    index.change(changes)
+
+
+def _bound_by_policy(index: EntryIndex) -> None:
     """Replaces the oldest entries beyond their own bound with one count for each policy."""
-    counts = {entry.policy: entry for entry in kept if entry.is_count}
-    runs = [entry for entry in kept if not entry.is_count]
-    while len(runs) > CANCELLED_MAX:
-        oldest = runs.pop(0)
-        earlier = [counts.pop(oldest.policy)] if oldest.policy in counts else []
-        total = counted([*earlier, oldest])
-        counts[oldest.policy] = replace(total, reason=oldest.reason, policy=oldest.policy)
-    return list(counts.values())[-CANCELLED_MAX:] + runs
+    first_run = sum(index.column(_is_count)[: index.policy_count])
+    while index.policy_count - first_run > CANCELLED_MAX:
+        oldest = index.entries[first_run]
+        earlier = [at for at in range(first_run) if index.entries[at].policy == oldest.policy]
+        total = counted([*(index.entries[at] for at in earlier), oldest])
+        total = replace(total, reason=oldest.reason, policy=oldest.policy)
+        index.change(dict.fromkeys([*earlier, first_run], ()), [total])
+        first_run += 1 - len(earlier)
+    if first_run > CANCELLED_MAX:
+        index.change(dict.fromkeys(range(first_run - CANCELLED_MAX), ()))
 
 
 def counted(older: list[Entry]) -> Entry:

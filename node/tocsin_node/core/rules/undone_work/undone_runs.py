@@ -128,7 +128,7 @@ def _is_on_list(state: State, run: Run) -> bool:
     if run.stage.disposal is Disposal.LIST or failed_runs.is_retried(state, run):
         return True
     if run.is_unassigned and not run.hand_retry_count:
-        return False  # A deletion cancels thousands of timers, so this must not scan the entries.
+        return False  # A deletion cancels thousands of timers, so this must not search the entries.
     return run_entries.find(state, run) is not None
 
 
@@ -148,17 +148,20 @@ def _keep(state: State, run: Run) -> None:
 def _hide(state: State, run: Run, policy: Policy) -> None:
     """Adds an entry that shows once the job has lost the policy. Its run is kept as long as it."""
     new = replace(run_entries.build(state, run, Kind.SKIPPED), quiet=True, policy=policy)
-    others = [entry for entry in undone.all_entries(state, run.job) if entry.run != run.name]
-    undone.put(state, run.job, [*others, new])
+    index = state.undone.index(run.job)
+    before = index.entries[: index.policy_count]
+    undone.put_changes(state, run.job, dict.fromkeys(index.of_run(run.name), ()), new)
     if state.schema >= schemas.KEEPS_LISTED_RUNS:
-        _evict_displaced(state, run.job, others)
+        _evict_displaced(state, run.job, [entry for entry in before if entry.run != run.name])
 
 
 def _evict_displaced(state: State, job: str, before: list[Entry]) -> None:
     """Evicts the runs that were kept only for entries which have become a count."""
-    named = {entry.run for entry in undone.all_entries(state, job)}
+    index = state.undone.index(job)
+    named = {entry.run for entry in index.entries[: index.policy_count]}
     for entry in before:
-        if entry.run not in named and entry.run in state.extras.cancelled.get(job, ()):
+        is_displaced = entry.run not in named and not index.of_run(entry.run)
+        if is_displaced and entry.run in state.extras.cancelled.get(job, ()):
             retire_run(state, entry.run)
 
 

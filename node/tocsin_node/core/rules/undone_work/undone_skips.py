@@ -97,9 +97,10 @@ def _close_last(state: State, job: str, reason: str) -> None:
     """Follows a skip that is not listed. The ledger may keep it in one range with listed ones."""
     if job not in state.undone or reason not in _SKIPS:
         return
-    *others, last = undone.all_entries(state, job)
-    if last.kind is Kind.SKIPPED:
-        undone.put_if_changed(state, job, [*others, replace(last, is_closed=True)])
+    stored = undone.all_entries(state, job)
+    last = stored[-1]
+    if last.kind is Kind.SKIPPED and not last.is_closed:
+        undone.put_changes(state, job, {len(stored) - 1: [replace(last, is_closed=True)]})
 
 
 def _lists_skips(state: State, job: Job, reason: str) -> bool:
@@ -119,7 +120,7 @@ def add_times(state: State, job: Job, times: Behind, reason: str, *, is_exact: b
     )
     stored = undone.all_entries(state, job.name)
     if stored and (both := _joined(state, job, stored[-1], new)) is not None:
-        undone.put(state, job.name, [*stored[:-1], both])
+        undone.put_changes(state, job.name, {len(stored) - 1: [both]})
     else:
         undone.add(state, job.name, new)
 
@@ -164,14 +165,14 @@ def divide(state: State, job: str, times: Sequence[int], before_ms: int, after_m
         before_ms, after_ms: the job's neighbouring times; 0 if there is none.
     """
     started = span(times[0], times[-1], len(times))
-    divided: list[Entry] = []
-    for entry in undone.all_entries(state, job):
+    index, changes = state.undone.index(job), dict[int, list[Entry]]()
+    for at in index.near(started):
+        entry = index.entries[at]
         if entry.lacks_run and not entry.is_exact and entry.touches(started):
-            divided += outside(entry, before_ms, after_ms or entry.bounds_ms[1] + 1)
-            divided += _counted_piece(entry, times)
-        else:
-            divided.append(entry)
-    undone.put_if_changed(state, job, divided)
+            pieces = outside(entry, before_ms, after_ms or entry.bounds_ms[1] + 1)
+            changes[at] = pieces + _counted_piece(entry, times)
+    if any(new != [index.entries[at]] for at, new in changes.items()):
+        undone.put_changes(state, job, changes)
 
 
 def _counted_piece(entry: Entry, times: Sequence[int]) -> list[Entry]:
