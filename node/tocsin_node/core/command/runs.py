@@ -339,6 +339,8 @@ class DismissFailures(Command, frozen=True, tag=247):
     # Work from before an offboarding stays, because the caller cannot see it. So do all triggered
     # runs without an entry, of which the leader has dismissed the others by name.
     keeps_earlier: Annotated[bool, Since(13)] = False
+    # The request had no period, so it also takes the count of dropped runs. The leader set `to_ms`.
+    takes_dropped: Annotated[bool, Since(14)] = False
 
 
 class DismissRuns(Command, frozen=True, tag=249):

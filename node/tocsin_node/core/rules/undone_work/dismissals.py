@@ -31,7 +31,7 @@ def dismiss(state: State, job: Job, command: DismissFailures) -> None:
     to_ms = period.to_ms
     # What entered the list up to this time stays, as the caller cannot see it.
     hidden_ms = state.access.offboarded_ms(namespace_of(job.name)) if command.keeps_earlier else -1
-    if (command.from_ms, command.to_ms) == (None, None):
+    if (command.from_ms, command.to_ms) == (None, None) or command.takes_dropped:
         _dismiss_dropped_runs(state, job.name, hidden_ms)
     unrepaired.mark(state, job.name, max(period.from_ms, hidden_ms + 1), to_ms, is_dismissed=True)
     if not (period.from_ms or command.keeps_earlier):
