@@ -55,6 +55,7 @@ async def play(cluster, rng):
                 f"{run.name} {own['about']} {state} {kind} owner {own['label.owner']} {key or ''}"
             )
             facts[run.name] = own | {"text": text.casefold(), "created": run.create_time}
+            facts[run.name]["fail"] = fail
         await cluster.advance(1)
     return facts
 
@@ -69,6 +70,8 @@ async def test_a_search_finds_what_a_plain_scan_finds(cluster, monkeypatch, seed
     searches = {f'text="{word}"': lambda f, w=word: w.casefold() in f["text"] for word in WORDS}
     for key, value in [*exact, ("job", "red/j1")]:
         searches[f"{key}={value}"] = lambda f, key=key, value=value: f[key] == value
+    searches['search="fail":true'] = lambda f: f["fail"]
+    searches["search=gross"] = lambda f: "gross" in f["text"]
     middle = facts[ordered[len(ordered) // 2]]
     searches[f"ended>={middle['created'].isoformat()}"] = lambda f: f["step"] >= middle["step"]
     for terms in "queue=default", "handler=wo*", "cause=TRIGGER", "delivery=false", "child=any":

@@ -125,7 +125,7 @@ async def test_roles_hide_what_they_hide_in_memory(web):
         await viewer.call("ListJobsAsOf", parent="red", time=change.time),
     ]
     assert (OLD in str(answers), "secret" in str(answers)) == (True, False)
-    for terms in "key=secret-old", "text=secret":
+    for terms in "key=secret-old", "text=secret", "search=secret":
         assert await everything(viewer, filter=terms) == ([[]], [])
     assert (await viewer.error("LocateLog", run=OLD)).reason == "PERMISSION_DENIED"
     assert "needs the operator role" in await tocsin(web, "job history red/a", user=viewer)
@@ -238,7 +238,7 @@ async def test_a_page_token_does_not_show_what_a_payload_contains(web, monkeypat
     viewer = await web.teams.user("viewer:red")
     await web.client.cancel_runs([(await web.client.trigger("red/a")).name])
     allow_queries(monkeypatch, 3, window=1)
-    for terms in "text=secret", "text=absent":
+    for terms in "text=secret", "search=secret", "text=absent":
         token, positions = "", []
         while token := (
             await viewer.call("ListRuns", filter=terms, with_archived=True, page_token=token)

@@ -47,6 +47,7 @@ from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.store.last_runs import dead_letter_count
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.undone import newest_result
+from tocsin_node.service import _run_input
 from tocsin_node.service._problem import Kind
 
 LABEL = "label."
@@ -79,6 +80,12 @@ _TIMES: Mapping[str, Callable[[Run], int | None]] = {
     ),
 }
 _CHILD_KEYS = frozenset({"child", "parent", "part", "host"})
+_RUN_KEYS = frozenset(
+    {
+        *("state", "cause", "job", "namespace", "queue", "handler", LABEL, PARAM, "key", "text"),
+        *("search", "started", "delivery", "sort", *_TIMES, *_CHILD_KEYS),
+    }
+)
 _UNFINISHED = frozenset(str(state) for state in RunState if state not in FINAL_STATES)
 
 RunTest = Callable[[Run, JobSpec], bool]
@@ -87,7 +94,7 @@ QueueTest = Callable[[ScopeLimits | None], bool]
 
 RUN_TERMS = (
     "state=, cause=, job=, namespace=, queue=, handler=, label.{key}=, param.{name}=, key=, text=, "
-    "nominal, started, delivery or snoozed with =true or =false, parent=, part=, host=, "
+    "search=, nominal, started, delivery or snoozed with =true or =false, parent=, part=, host=, "
     "child=true, false or any, and created, due, nominal, ended or snoozed with <, <=, > or >= and "
     "a time such as 2026-11-29T07:00:00Z"
 )
@@ -183,6 +190,12 @@ def sorts_by_due(text: str) -> bool:
     return _BY_DUE in _terms(text, Violations(), RUN_TERMS)
 
 
+def is_run_term(word: str) -> bool:
+    """Whether a word has the key of a term about runs. Its value may still be invalid."""
+    term = _term(word)
+    return term is not None and term.key in _RUN_KEYS
+
+
 def run_filter(
     text: str,
     faults: Violations,
@@ -198,7 +211,8 @@ def run_filter(
         operates: whether the caller may see the parameters of a job's runs. A `param.` term matches
             only the runs of such jobs, so a filter cannot be used to guess a hidden value.
     """
-    tests, words, with_children, parent = [], set(), False, ""
+    tests, with_children, parent = [], False, ""
+    words: dict[str, set[str]] = {"text": set(), "search": set()}
     terms = _terms(text, faults, RUN_TERMS)
     if by_due := is_list and _BY_DUE in terms:
         terms = [each for each in terms if each != _BY_DUE]
@@ -213,8 +227,8 @@ def run_filter(
             faults.add("filter", f"got {shown(str(term))}, but an export has only finished runs")
         if term.key == "parent":
             parent = run_name(term.value, "filter", Violations())
-        if term.key == "text" and term.operator == "=" and term.value:
-            words.add(term.value.casefold())
+        if term.key in words and term.operator == "=" and term.value:
+            words[term.key].add(term.value.casefold())
         elif term.key == "key" and term.operator == "=" and term.value:
             key = term.value.replace('""', '"')
             tests.append(_key_test(key, operates))
@@ -224,8 +238,9 @@ def run_filter(
             tests.append(test)
             if term.key in ("job", "namespace", "queue", "handler", "cause", "state", LABEL):
                 general.append(test)
-    if words:
-        tests.append(_text_test(tuple(words), operates))
+    for name, own in words.items():
+        if own:
+            tests.append(_text_test(tuple(own), operates, with_content=name == "search"))
     reads_params = any(each.key == PARAM for each in terms)
     return RunFilter(
         tuple(tests),
@@ -279,10 +294,13 @@ def queue_filter(text: str, faults: Violations) -> QueueTest:
     return lambda gate: all(flag(gate) is value for flag, value in wanted)
 
 
-def _text_test(words: tuple[str, ...], operates: Callable[[str], bool]) -> RunTest:
-    """Returns the test for `text=` terms.
+def _text_test(
+    words: tuple[str, ...], operates: Callable[[str], bool], *, with_content: bool
+) -> RunTest:
+    """Returns the test for `text=` terms, or with a run's input and last error, for `search=`.
 
-    Error messages are left out, because callers with only the viewer role may not see them.
+    They are separate terms, because a filter can select runs to cancel. For a caller with only the
+    viewer role they are the same, so that no search reveals what is hidden.
     """
 
     def test(run: Run, spec: JobSpec) -> bool:
@@ -291,6 +309,9 @@ def _text_test(words: tuple[str, ...], operates: Callable[[str], bool]) -> RunTe
         text = " ".join(sum(spec.labels, (run.name, spec.description, stage.state, kind)))
         if run.origin.key and operates(run.job):
             text += f" {run.origin.key}"
+        if with_content and operates(run.job):
+            error = stage.attempts[-1].error_message if stage.attempts else ""
+            text += f" {_run_input.searched(run)} {error}"
         text = text.casefold()
         return words[0] in text and all(map(text.__contains__, words))
 

@@ -27,6 +27,9 @@ def clues(term: Term) -> tuple[Sql | None, Sql | None]:
     """Returns a condition that each matching run meets, and a query for at least their jobs."""
     if term.key == "text":
         return _of_word(max(re.findall("[!-~]*", term.value.casefold()), key=len))
+    if term.key == "search":
+        # A parameter is stored without its `=`. No index has the jobs whose runs have some input.
+        return _of_word(max(re.findall("[!-<>-~]*", term.value.casefold()), key=len))[0], None
     if term.key == "key" and term.value:
         keyed = "SELECT job FROM runs INDEXED BY runs_by_key WHERE job > '' AND key != ''"
         return None, Sql(f"{keyed} AND +key = ?", (term.value.replace('""', '"'),))
