@@ -6,7 +6,7 @@ from tocsin.v1 import calendar_pb2
 from tocsin_node.admission import fields
 from tocsin_node.admission.errors import Violations
 from tocsin_node.core.model import CalendarSpec, Dates, Window
-from tocsin_node.schedule import BadSchedule, validate_calendar
+from tocsin_node.schedule import calendar_faults
 
 DAY_S = 86_400
 _CLOCK = re.compile(r"([01][0-9]|2[0-4]):([0-5][0-9])(?::([0-5][0-9]))?")
@@ -42,9 +42,7 @@ def calendar_spec(
     )
     if len(faults.found) > before:
         return spec
-    try:
-        validate_calendar(spec)
-    except BadSchedule as error:
+    for error in calendar_faults(spec):
         faults.add(f"{field}.{error.field}", str(error), error.reason)
     return spec
 

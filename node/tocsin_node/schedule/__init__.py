@@ -18,6 +18,7 @@ from tocsin_node.schedule.errors import BadSchedule
 from tocsin_node.schedule.exclusion import (
     CalendarRules,
     Exclusion,
+    calendar_faults,
     clock_text,
     exclusion_of,
     validate_calendar,
@@ -52,6 +53,7 @@ __all__ = [
     "ScheduleSpec",
     "Timetable",
     "ZoneDatabase",
+    "calendar_faults",
     "clock_text",
     "describe",
     "exclusion_of",

@@ -18,10 +18,11 @@ into one stretch. Arguments and results are integer UTC seconds.
 from bisect import bisect_right
 from calendar import monthrange
 from collections import OrderedDict
-from collections.abc import Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import date
-from typing import Final, Protocol
+from functools import partial
+from typing import Any, Final, Protocol
 
 from tocsin_node.schedule.cron import CronSpec, parse_cron
 from tocsin_node.schedule.errors import BadSchedule
@@ -103,27 +104,47 @@ def validate_calendar(rules: CalendarRules) -> None:
     Raises:
         BadSchedule: BAD_CRON, BAD_TIME_ZONE or FIELD_INVALID, with the field such as `dates[2]`.
     """
-    load_zone(rules.time_zone, getattr(rules, "rules", ""))
-    for name, most in (("dates", DATES_MAX), ("windows", WINDOWS_MAX), ("crons", CRONS_MAX)):
-        count = len(getattr(rules, name))
-        if count > most:
-            raise BadSchedule("FIELD_INVALID", name, count, f"at most {most}", "too many")
-    for number, dates in enumerate(rules.dates):
-        first = _epoch_day(dates.first, f"dates[{number}]")
-        if _epoch_day(dates.last, f"dates[{number}]") < first:
-            allowed = f"a last day not before the first ({dates.first})"
-            raise BadSchedule(
-                "FIELD_INVALID", f"dates[{number}]", dates.last, allowed, "it ends before it starts"
-            )
-    for number, window in enumerate(rules.windows):
-        _check_window(window, f"windows[{number}]")
-    for number, expression in enumerate(rules.crons):
+    for fault in calendar_faults(rules):
+        raise fault
+
+
+def calendar_faults(rules: CalendarRules) -> Iterator[BadSchedule]:
+    """Yields one fault for each bad rule, so that a person can correct them all at once."""
+    checks: list[Callable[[], object]] = [
+        partial(load_zone, rules.time_zone, getattr(rules, "rules", ""))
+    ]
+    kinds: tuple[tuple[str, int, Callable[[Any, str], None]], ...] = (
+        ("dates", DATES_MAX, _check_dates),
+        ("windows", WINDOWS_MAX, _check_window),
+        ("crons", CRONS_MAX, _check_cron),
+    )
+    for name, most, check_rule in kinds:
+        own = getattr(rules, name)
+        if len(own) > most:
+            yield BadSchedule("FIELD_INVALID", name, len(own), f"at most {most}", "too many")
+            return
+        checks += (partial(check_rule, rule, f"{name}[{at}]") for at, rule in enumerate(own))
+    for check in checks:
         try:
-            parse_cron(expression)
-        except BadSchedule as error:
-            raise BadSchedule(
-                error.reason, f"crons[{number}]", error.value, error.allowed, f"bad {error.field}"
-            ) from error
+            check()
+        except BadSchedule as fault:
+            yield fault
+
+
+def _check_dates(dates: DatesSpec, field: str) -> None:
+    first = _epoch_day(dates.first, field)
+    if _epoch_day(dates.last, field) < first:
+        allowed = f"a last day not before the first ({dates.first})"
+        raise BadSchedule("FIELD_INVALID", field, dates.last, allowed, "it ends before it starts")
+
+
+def _check_cron(expression: str, field: str) -> None:
+    try:
+        parse_cron(expression)
+    except BadSchedule as error:
+        raise BadSchedule(
+            error.reason, field, error.value, error.allowed, f"bad {error.field}"
+        ) from error
 
 
 def _check_window(window: WindowSpec, field: str) -> None:
