@@ -257,7 +257,7 @@ class Run:
             it again.
         dismissals: Who dismissed it or some of its parts, while the job keeps those records.
         undone: Its work is on the list of undone work, not counting that it may be stuck. Only
-            `get_run` sets it.
+            `get_run` sets it, and `list_runs` for failed and cancelled parts.
     """
 
     name: str

@@ -1,12 +1,16 @@
-"""Names the children that keep a parent from succeeding, apart from those that have failed."""
+"""Tells which children keep a parent from succeeding."""
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from tocsin.v1 import run_pb2
 from tocsin_node.core.model import Run, RunState
+from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.undone_work import written_off
+from tocsin_node.core.rules.undone_work.undone import entry_of_run
 from tocsin_node.core.store.run_index import Names
 from tocsin_node.core.store.state import State
+from tocsin_node.planning import undone
 
 NAMED = 10
 COMPARED_MAX = 1_000  # the most started children among which the longest running are found
@@ -25,6 +29,23 @@ def name_children(state: State, parent: Run, proto: run_pb2.Children) -> None:
         ended = _among(state, names, index.done)
         cancelled = (child for child in ended if child.stage.state is RunState.CANCELLED)
         proto.cancelled.extend(child.part_name for child in islice(cancelled, NAMED))
+
+
+def is_undone(state: State, run: Run) -> bool:
+    """Whether a run is a part that has failed or was cancelled, and whose work is still owed."""
+    child = run.origin.child
+    if child is None or run.state not in (RunState.FAILED, RunState.CANCELLED):
+        return False
+    parent = state.runs.get(child.parent)
+    if parent is None:
+        entry = entry_of_run(state, run.job, child.parent)
+        return entry is not None and run.part_name in entry.part_names
+    family = parent.stage.family
+    if family is not None and children.is_done(family, run.part_index):
+        return False
+    if parent.end_index:
+        return undone.has_run(state, parent.name)
+    return not written_off.has_run(state, parent)
 
 
 def _among(state: State, names: Iterable[str], wanted: Names) -> Iterator[Run]:
