@@ -55,6 +55,12 @@ def of_job(state: State, job: str, caller: Caller) -> list[run_pb2.DismissalReco
     ]
 
 
+def keys(state: State, records: list[run_pb2.DismissalRecord], caller: Caller) -> dict[str, str]:
+    """The keys of the records' stored runs, by run. Only operators may see them."""
+    runs = filter(None, (state.runs.get(name) for each in records for name in each.runs))
+    return {run.name: run.origin.key for run in runs if run.origin.key and caller.operates(run.job)}
+
+
 def described(state: State, run: Run) -> str:
     """As in `run NAME was dismissed by vera at 2027-01-02T09:00:00Z (paid by hand)`."""
     text = f"run {run.name} was dismissed"

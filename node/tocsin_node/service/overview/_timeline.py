@@ -6,8 +6,9 @@ from heapq import merge
 from msgspec.structs import replace
 
 from tocsin.v1.overview_pb2 import GetTimelineResponse
-from tocsin_node.core.model import Job, Outcome, Range, utc_name
+from tocsin_node.core.model import Job, Outcome, Range, RunState, utc_name
 from tocsin_node.core.rules.pipelines.backfill import REASON
+from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.planner import latest_time
@@ -20,6 +21,9 @@ from tocsin_node.service.overview._runs import run_summary
 # at most this many. A longer range is shown as a single entry.
 EXPANDED_MAX = 20
 
+_UNSUCCESSFUL = _convert.RUN_STATE[RunState.FAILED], _convert.RUN_STATE[RunState.CANCELLED]
+_WITHOUT_RUN = _convert.OUTCOME[Outcome.SKIPPED], _convert.OUTCOME[Outcome.MISSED]
+
 
 def entries(
     state: State, job: Job, states: JobStates, before_ms: int, now_ms: int
@@ -28,11 +32,25 @@ def entries(
 
     The caller may pause, and so let the state change, once it has taken the first entry.
     """
-    return merge(
+    found = merge(
         _recorded(state, job, before_ms, now_ms),
         (_backfilled(each, now_ms) for each in states.backfilled(0, before_ms - 1)),
         key=lambda entry: -entry.range.from_time.ToMilliseconds(),
     )
+    return (_with_dismissal(state, job, entry) for entry in found)
+
+
+def _with_dismissal(
+    state: State, job: Job, entry: GetTimelineResponse.Entry
+) -> GetTimelineResponse.Entry:
+    time_ms = entry.range.from_time.ToMilliseconds()
+    if entry.range.count != 1 or state.job(job.name) is None:
+        return entry
+    if entry.result in _UNSUCCESSFUL:
+        entry.dismissed = written_off.has_result(state, job.name, time_ms)
+    elif not entry.result and entry.range.outcome in _WITHOUT_RUN:
+        entry.dismissed = written_off.has_time(state, job, time_ms)
+    return entry
 
 
 def _backfilled(each: TimeState, now_ms: int) -> GetTimelineResponse.Entry:

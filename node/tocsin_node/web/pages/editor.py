@@ -25,13 +25,16 @@ from tocsin.errors import (
     Unavailable,
 )
 from tocsin.types import Job
-from tocsin.v1 import job_pb2
+from tocsin.v1 import job_pb2, worker_pb2
 from tocsin_node.core.model import namespace_of
 from tocsin_node.web.pages import form_choices, job_form, subscription_form
+from tocsin_node.web.pages.cluster import list_workers
 from tocsin_node.web.pages.form_fields import Draft, Form, Invalid, Problem, rows_of
 from tocsin_node.web.pages.form_problems import STAND_INS, checked, of_refusal
 from tocsin_node.web.pages.form_requests import read_form, refusal
 from tocsin_node.web.pages.view import View
+
+QUEUES_NAMED = 5
 
 _PREVIEWED = (
     *("job", "when", "cron", "every", "at", "fixed_delay", "tz"),
@@ -187,6 +190,8 @@ async def review(request: Request) -> Response:
     warnings += edit_warnings(from_job(stored), from_job(proposed)) if stored else []
     if "to" in form and (notify := from_job(proposed).notify):
         warnings += subscription_form.event_warnings(form, notify)
+    if stored is None or stored.queue != proposed.queue:
+        warnings += await _queue_warnings(view, proposed.queue)
     past = "" if stored else long_past_warning(from_job(proposed), view.now)
     diff = await view.compute(changed_lines, before, after)
     return await view.render(
@@ -202,6 +207,18 @@ async def review(request: Request) -> Response:
         stranded=[each for each in proposed.problems if each.cause == "stranded"],
         body={"job": MessageToDict(job)},
     )
+
+
+async def _queue_warnings(view: View, queue: str) -> list[str]:
+    """Without access control, no grant refuses a mistyped queue."""
+    if view.settings.secured:
+        return []
+    fleet = await list_workers(view, worker_pb2.ListWorkersRequest(page_size=1))
+    served = sorted(fleet.counts.queues)
+    if fleet.returning or not served or queue in served:
+        return []
+    names = ", ".join(served[:QUEUES_NAMED]) + (" and more" if served[QUEUES_NAMED:] else "")
+    return [f"No worker serves the queue {queue}, so its runs will wait. Workers serve {names}"]
 
 
 def _noun(form: Form) -> str:

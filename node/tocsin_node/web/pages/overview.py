@@ -8,7 +8,7 @@ from starlette.responses import RedirectResponse, Response
 
 from tocsin.v1 import job_pb2, overview_pb2, worker_pb2
 from tocsin_node.core.model import namespace_of
-from tocsin_node.web.pages import problems, undone
+from tocsin_node.web.pages import excluded_days, problems, undone
 from tocsin_node.web.pages.cluster import list_workers
 from tocsin_node.web.pages.problems import QUEUE_CAUSES
 from tocsin_node.web.pages.view import View
@@ -107,7 +107,11 @@ async def forecast(view: View) -> Response:
     start = found.start_time.ToDatetime(UTC)
     queues = {load.queue: _bars(start, load.counts) for load in found.queues}
     return await view.render(
-        "forecast", forecast=found, bars=_bars(start, found.counts), queues=queues
+        "forecast",
+        forecast=found,
+        bars=_bars(start, found.counts),
+        queues=queues,
+        excluded=await excluded_days.of_namespace(view, view.query("namespace")),
     )
 
 

@@ -32,7 +32,9 @@ export function startLog() {
   function draw() {
     drawing = null;
     if (search.value) return;
-    status.textContent = state + (isCut ? " · showing the end; search and download cover all of it" : "");
+    // The worker of an attempt that was stopped may never close its log.
+    const hasEnded = state === "Live" && !$("#log-source[data-running]");
+    status.textContent = (hasEnded ? "Ended · more output may still arrive" : state) + (isCut ? " · showing the end; search and download cover all of it" : "");
     // Only the changed lines are replaced, which keeps a selection above them.
     const shown = output.firstChild ?? output.appendChild(new Text());
     const lines = shown.data.slice(0, shown.data.lastIndexOf("\n") + 1);
@@ -94,7 +96,7 @@ export function startLog() {
 
   function select() {
     const wanted = $("#log-source")?.href;
-    if (wanted === url) return;
+    if (wanted === url) return update(state);
     url = wanted;
     searching?.abort();
     $("#log").hidden = !url;
