@@ -4,23 +4,30 @@ import enum
 import json
 import os
 import random
+import re
 import select
 import socket
 import subprocess
 import sys
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 from celery.schedules import crontab, schedule
 
 import celery
 from celery import Celery
+from tests.inputs import conftest as commands
 from tests.support.imports import NOW, findings, job_of
 from tocsin import Cron, Param
 from tocsin._imports.celery import import_schedule
+from tocsin.cli._options import Settings
+from tocsin.cli.doctor._work import survey_work
 from tocsin.testing import Cluster
 from tocsin.workers.celery import CeleryError, create_celery_worker
+
+cluster, client, run = commands.cluster, commands.client, commands.run
 
 
 def new_app(**settings):
@@ -88,6 +95,59 @@ def test_settings_of_the_application():
     imported = one(app, args=[(1, 2)])
     assert (imported.job["tz"], imported.job["start_deadline"]) == ("Asia/Tokyo", "5m")
     assert set(findings(imported, "different")) == {"beat_cron_starting_deadline 300", "args"}
+
+
+IMPORT = "import celery app -o name"
+
+
+@pytest.fixture
+def unnamed(monkeypatch):
+    """An application whose entries Celery has named after their arguments."""
+    app = new_app()
+    app.finalize()
+    app.add_periodic_task(60, app.signature("sync", kwargs={"password": "hunter2"}))
+    app.add_periodic_task(120, app.signature("sync", args=["hunter3"]))
+    app.add_periodic_task(60, app.signature("ping"))
+    app.add_periodic_task(60, app.signature("sync", args=["eu"]), name="sync (Europe)")
+    monkeypatch.setattr("tocsin.cli.importing.celery.load_app", lambda _: app)
+    return app
+
+
+def test_no_argument_enters_a_name(run, client, unnamed):
+    names = run(IMPORT).stdout.split()
+    shapes = [re.sub("-[0-9a-f]{6}$", "-HASH", name.partition("/")[2]) for name in names]
+    assert sorted(shapes) == ["ping", "sync-HASH", "sync-HASH", "sync-europe"]
+    run("job apply -f imported")
+    assert "hunter" not in repr([replace(job, payload=b"") for job in client.list_jobs()])
+    unnamed.add_periodic_task(120, unnamed.signature("sync", args=["other"]))
+    assert "give each a name" in run("import celery app --dry-run", code=4).output
+
+
+def test_a_name_with_arguments_stays_until_doctors_advice_is_followed(
+    run, cluster, client, unnamed, monkeypatch
+):
+    def secrets():
+        settings = Settings(open_client=lambda _: cluster.sync_client())
+        report = list(survey_work(settings))
+        assert "hunter2" not in repr(report)
+        return [(each.subject, each.level) for each in report if each.check == "secrets"]
+
+    with monkeypatch.context() as as_before:
+        as_before.setattr("tocsin._imports.celery._is_named_after_arguments", lambda *_: False)
+        names = run(IMPORT).stdout.split()
+    old = ["sync-password-hunter2", "sync-hunter3"]
+    assert {f"default/{name}" for name in old} < set(names)
+    assert run(IMPORT).stdout.split() == names
+    run("job apply -f imported")
+    assert run(f"{IMPORT} --out elsewhere").stdout.split() == names
+    assert secrets() == [("default/sync-***", "warning"), ("default", "note")]
+
+    for name in old:
+        run(f"job delete {name} --yes")
+        Path(f"imported/{name}.yaml").unlink()
+    run(IMPORT)
+    run("job apply -f imported")
+    assert (len(list(client.list_jobs())), secrets()) == (4, [])
 
 
 def test_entries_in_a_database_are_not_passed_over_silently():

@@ -5,6 +5,7 @@ import re
 import pytest
 
 from tocsin.crontab import CrontabError, Entry, Plan, is_zone_name, parse_crontab
+from tocsin.crontab._reader import LINES_MAX
 
 
 def plan(
@@ -625,30 +626,47 @@ def test_a_last_line_without_its_newline_is_imported_and_said_so() -> None:
 @pytest.mark.parametrize(
     ("command", "slug"),
     [
-        ("/usr/local/bin/backup.sh --full /srv", "backup.sh-full-srv"),
-        ("FOO=bar BAZ=1 /opt/run me", "run-me"),
-        ("echo hello", "echo-hello"),
-        ("cd /srv && ./go", "cd-srv-.-go"),
-        ("'/opt/my tool' x", "my-tool-x"),
+        ("/usr/local/bin/backup.sh --full /srv", "backup.sh"),
+        ("FOO=bar BAZ=1 /opt/run me", "run"),
+        ("mysqldump -uroot -phunter2 shop>/srv/dump", "mysqldump"),
+        ("PW='a hunter2' KEY=\"b hunter2\" C=a\\ hunter2 pg_dump", "pg-dump"),
+        ("PW=$(echo hunter2) KEY=`echo hunter2` pg_dump", "pg-dump"),
+        ("PW=$(echo $(echo a) hunter2) pg_dump", "line"),
+        ("PW=$'a\\' hunter2 ' pg_dump", "line"),
+        ("PW=${A:-a hunter2} pg_dump", "line"),
+        ("export PW='a; hunter2'; $HOME/bin/go", "go"),
+        ("cd /srv && ./go", "go"),
+        ("test -x /bin/a || { cd / && run-parts /etc/cron.daily; }", "run-parts"),
+        ("cd hunter2", "cd"),
+        ("'/opt/tool' x", "tool"),
+        ('"curl example.com/hunter2"', "line"),
+        ("https://example.com/hunter2", "line"),
+        ("cat%hunter2", "cat"),
         ("a" * 80, "a" * 26),
         ("a-very-long-command-name with words", "a-very-long-command-name"),
         ("/", "line"),
         ("été", "t"),
         ("日本", "line"),
-        ("A=1", "a-1"),
+        ("A=1", "line"),
     ],
 )
-def test_a_job_is_named_after_its_file_and_command(command: str, slug: str) -> None:
-    entry = only(f"@daily {command}\n")
-    assert re.fullmatch(rf"crontab-{re.escape(slug)}-[0-9a-f]{{8}}", entry.job_name)
+def test_a_job_is_named_after_its_file_and_program(command: str, slug: str) -> None:
+    entry = only(f"SHELL=/bin/bash\n@daily {command}\n")
+    assert re.fullmatch(rf"crontab-{re.escape(slug)}-[0-9a-f]{{6}}", entry.job_name)
     assert re.fullmatch(r"[a-z0-9][a-z0-9._-]{0,62}", entry.job_name)
 
 
 def test_names_are_these_and_stay_these() -> None:
-    """A change of these names would make every imported crontab import itself anew."""
-    assert only("*/5 * * * *  /opt/report --daily\n").job_name == "crontab-report-daily-26744517"
-    system = plan("@daily ann cat%in\n", system=True, source="/etc/cron.d/Sales Report")
-    assert system.entries[0].job_name == "sales-report-cat-8abab5b9"
+    """A change of these hashes would make every imported crontab import itself anew."""
+    entry = only("*/5 * * * *  /opt/report --daily\n")
+    assert (entry.job_name, entry.line_digest) == ("crontab-report-8b10fe", "26744517")
+    (entry,) = plan("@daily ann cat%in\n", system=True, source="/etc/cron.d/Sales Report").entries
+    assert (entry.job_name, entry.line_digest) == ("sales-report-cat-c55954", "8abab5b9")
+
+
+def test_a_name_gives_no_way_to_test_a_guess_of_an_argument() -> None:
+    lines = "PW=a dump", "PW=b dump", "dump -pa", "dump -pb", "dump%a"
+    assert len({only(f"@daily {line}\n").job_name for line in lines}) == 1
 
 
 def test_moving_a_line_or_its_blanks_does_not_rename_its_job() -> None:
@@ -702,7 +720,8 @@ def test_the_longest_name_still_fits() -> None:
     text = f"@daily {'a' * 80}\n" * 1000
     found = plan(text, prefix="p" * 22)
     assert len({e.job_name for e in found.entries}) == 1000
-    assert max(len(e.job_name) for e in found.entries) == 63
+    longest = max(len(e.job_name) for e in found.entries)
+    assert longest + len(str(LINES_MAX)) - len("1000") <= 63
 
 
 @pytest.mark.parametrize("prefix", ["", "Ops", "-ops", "a/b", "p" * 23])

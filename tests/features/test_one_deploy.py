@@ -86,7 +86,8 @@ class Team:
         return {job.name: job.etag for job in self.client.list_jobs()}
 
     def name_of(self, word):
-        (name,) = (name for name in self.stored() if word in name)
+        jobs = self.client.list_jobs()
+        (name,) = (job.name for job in jobs if word in job.name or word.encode() in job.payload)
         return name
 
 

@@ -1,6 +1,7 @@
 """Translates the `beat_schedule` of a loaded Celery application."""
 
 import enum
+import hashlib
 import importlib
 import math
 import shlex
@@ -142,6 +143,17 @@ def _translate(
     # worker sends, as beat does when it restarts.
     policies = {"overlap": "queue_one", "misfire": "latest", "max_attempts": 1, "lease": LEASE}
     imported.job |= {"handler": HANDLER, "args": arguments, **policies, "attempt_timeout": LEASE}
+    if _is_named_after_arguments(imported.name, entry["task"]):
+        times = [imported.job.get(key) for key in ("cron", "every", "tz")]
+        digest = hashlib.sha256(repr(times).encode()).hexdigest()
+        imported.public_name = f"{entry['task']}-{digest[:6]}"
+
+
+def _is_named_after_arguments(name: str, task: str) -> bool:
+    """`add_periodic_task` calls an entry `task(argument, ...)`, unless it is given a name."""
+    if task.startswith("celery."):  # A chain or group shows the calls of its members.
+        return "(" in name
+    return name.startswith(f"{task}(") and name != f"{task}()"
 
 
 def _options(options: dict[str, Any], imported: Imported) -> None:

@@ -42,11 +42,12 @@ class Imported:
     """One definition of another scheduler. If any setting is refused, no file is written.
 
     Attributes:
-        name: Its name there. The job's name is derived from it.
+        name: Its name there. The job's name is derived from it, unless there is a `public_name`.
         where: The file or application that defines it.
         job: The keys of its job file, except `job`, `queue` and the handover's `start`.
         stop: The command or step that stops it in the old scheduler, as the report shows it.
         old: How to stop, restart and inspect it there. Without it, `stop` is a manual step.
+        public_name: Replaces a `name` that has arguments, which must not reach viewers and alerts.
     """
 
     name: str
@@ -55,6 +56,7 @@ class Imported:
     stop: str = ""
     old: OldJob = field(default_factory=OldJob)
     findings: list[Finding] = field(default_factory=list)
+    public_name: str = ""
 
     def same(self, setting: str, detail: str) -> None:
         self.findings.append(Finding(setting, "same", detail))

@@ -11,7 +11,7 @@ import re
 import shlex
 import zlib
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -47,7 +47,7 @@ from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import DURATION, usage_errors
 from tocsin.crontab import DIFFERENCES_FROM_CRON, Entry, Plan, machine_zone, parse_crontab
 from tocsin.crontab._copies import Copy, copies
-from tocsin.crontab._edits import edited
+from tocsin.crontab._edits import edited, has_related_work
 from tocsin.crontab._machine import (
     current_user,
     insecure_reason,
@@ -55,15 +55,15 @@ from tocsin.crontab._machine import (
     is_user,
     path_problems,
 )
-from tocsin.crontab._names import digest_of, distinct_names, slugify
+from tocsin.crontab._names import Name, slugify
 from tocsin.crontab._plan import NotACrontab
+from tocsin.crontab._stored import Line, StoredLines, free_names, stored_names
 from tocsin.errors import (
     ApiError,
     ConfigError,
     DeadlineExceeded,
     InvalidArgument,
     NotAllowed,
-    NotFound,
     OutcomeUnknown,
     Unavailable,
 )
@@ -144,6 +144,10 @@ class _Step:
         "unknown"  # create, update, no change, refused; unknown: the cluster was not asked
     )
     why: str = ""
+
+    @property
+    def line(self) -> Line:
+        return self.job.labels[LABEL], self.entry
 
 
 @crontab.command("import", short_help="Create a job for each crontab entry.")
@@ -243,7 +247,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
         ]
         scopes += folder.items()
     _check_names(steps)
-    _tell_apart(steps, options["namespace"])
+    _name_anew(steps, options["namespace"], taken=())
     if options["offline"]:
         _finish(settings, plans, steps, [], options, lost={}, at_stake={}, done=False)
         return
@@ -294,22 +298,19 @@ def _implied_namespace(
     namespace = client._own_namespace() or "default"
     for step in steps:
         step.job = replace(step.job, name=f"{namespace}/{step.job.name.partition('/')[2]}")
-    imported = _file_labels(_imported(client, scopes, namespace))
-    here = {(label, digest_of(name)) for name, label in imported.items()}
-    lines = {(step.job.labels[LABEL], digest_of(step.job.name)) for step in steps}
-    known_files = {label for label, _ in here & lines}
-    new = {(label, digest) for label, digest in lines if label not in known_files}
+    known_files = {label for label, _ in _with_jobs(steps, _imported(client, scopes, namespace))}
+    new = [step for step in steps if step.job.labels[LABEL] not in known_files]
     if not new:
         return namespace
     with collecting(None):  # A shard that does not answer may have them.
-        everywhere = _file_labels(_imported(client, scopes, ""))
-    for name, label in everywhere.items():
-        if (label, digest_of(name)) in new:
-            raise BadInput(
-                f"a line of this crontab is already the job {name}, and would run twice. To update "
-                f"that import, pass --namespace {namespace_of(name)}. For a second copy, pass "
-                f"--namespace {namespace}"
-            )
+        everywhere = _imported(client, scopes, "")
+    if found := next(_with_jobs(new, everywhere), None):
+        _, name = found
+        raise BadInput(
+            f"a line of this crontab is already the job {name}, and would run twice. To update "
+            f"that import, pass --namespace {namespace_of(name)}. For a second copy, pass "
+            f"--namespace {namespace}"
+        )
     if namespace != "default":
         _output.note(
             f"note: the jobs go to {namespace}, the only namespace that this credential can see; "
@@ -318,11 +319,20 @@ def _implied_namespace(
     return namespace
 
 
+def _with_jobs(steps: Sequence[_Step], jobs: Mapping[str, Job]) -> Iterator[tuple[str, str]]:
+    """Yields a file's label and a job's name, for each line that has a job from that file."""
+    stored = StoredLines(jobs.values())
+    for label, entry in (step.line for step in steps):
+        if own := next((job for job in stored.of(entry) if job.labels.get(LABEL) == label), None):
+            yield label, own.name
+
+
 def _check_copies(
     client: Client, steps: Sequence[_Step], plan: deploy.Plan, namespace: str, *, is_named: bool
 ) -> None:
     """Raises WouldRunTwice if a new line has a job that this import neither defines nor prunes."""
-    created = {each.where: plan.answers[each.name].job for each in plan.created()}
+    entries = {step.job.name: step.entry for step in steps}
+    created = [(new.where, entries[new.name], plan.answers[new.name].job) for new in plan.created()]
     if not created:
         return
     files = {step.job.labels[LABEL] for step in steps}
@@ -348,7 +358,7 @@ def _plan_deploy(
 ) -> tuple[deploy.Plan, list[str]]:
     """Sets the action of each step. Returns the plan, and the jobs whose lines are gone."""
     stored = _imported(client, scopes, options["namespace"])
-    _keep_names(client, steps, _file_labels(stored), options["namespace"])
+    _keep_names(client, steps, stored, options["namespace"])
     defined = {step.job.name for step in steps}
     gone = [job for name, job in stored.items() if name not in defined and _is_own(job)]
     pause_notes = _inherit_pauses(steps, stored, gone)
@@ -379,8 +389,7 @@ def _inherit_pauses(
 ) -> list[str]:
     """Makes the job of an edited line start paused if its earlier job is. Returns the warnings.
 
-    An edit must not restart work that someone has stopped. A prune keeps a paused job, so a
-    running one is the later version of its line, and is paired first.
+    An edit must not restart work that someone has stopped.
     """
     new_steps: dict[str, _Step] = {}
     for step in steps:
@@ -388,10 +397,9 @@ def _inherit_pauses(
             new_steps[step.job.name] = step
         else:  # The setting stays in the definition, and dropping it would be an edit.
             step.job = replace(step.job, start_paused=own.start_paused)
-    running_first = sorted(gone, key=lambda job: job.paused)
     warnings = []
-    for new, old in edited([step.job for step in new_steps.values()], running_first):
-        if old.paused and not is_retired(old, *DEPLOYS):
+    for new, old in edited([step.job for step in new_steps.values()], gone):
+        if old.paused and not is_retired(old, *DEPLOYS) and has_related_work(new, old):
             new_steps[new.name].job = replace(new, start_paused=True)
             warnings.append(
                 f"{new.name} starts paused, because it replaces the paused job {old.name}; "
@@ -528,9 +536,10 @@ def _label(source: str, options: dict[str, Any]) -> str:
 
 def _check_names(steps: Sequence[_Step]) -> None:
     """Rejects files with the same name, whose jobs would overwrite each other."""
-    sources: dict[str, str] = {}
+    sources: dict[tuple[str, str], str] = {}
     for step in steps:
-        other = sources.setdefault(step.job.name, step.source)
+        line = Name.of(step.job.name).words, step.entry.line_digest
+        other = sources.setdefault(line, step.source)
         if other != step.source:
             raise click.UsageError(
                 f"{other} and {step.source} produce the same job names: import them separately, "
@@ -538,25 +547,29 @@ def _check_names(steps: Sequence[_Step]) -> None:
             )
 
 
-def _tell_apart(steps: Sequence[_Step], namespace: str) -> None:
-    names = distinct_names({step.entry.job_name: step.entry.command for step in steps})
-    for step in steps:
-        if name := names.get(step.entry.job_name):
-            step.job = replace(step.job, name=f"{namespace}/{name}")
-
-
 def _keep_names(
-    client: Client, steps: Sequence[_Step], stored: Mapping[str, str], namespace: str
+    client: Client, steps: Sequence[_Step], imported: Mapping[str, Job], namespace: str
 ) -> None:
-    """Keeps the names of existing jobs, because `_tell_apart` depends on the other lines."""
-    by_line = {(label, digest_of(name)): name for name, label in stored.items()}
-    for step in steps:
-        plain = f"{namespace}/{step.entry.job_name}"
-        name = plain if plain in stored else by_line.get((step.job.labels[LABEL], digest_of(plain)))
-        if name is None and step.job.name != plain:
-            with contextlib.suppress(NotFound):
-                name = client.get_job(plain).name  # Its label may have been changed.
-        step.job = replace(step.job, name=name or step.job.name)
+    """Gives each line the name of its stored job, or else one that no job has."""
+    lines = [step.line for step in steps]
+    jobs = list(imported.values())
+    names = stored_names(lines, jobs)
+    if None in names:  # A job that has lost its label keeps its line, and its name.
+        jobs += (job for job in client.list_jobs(namespace) if job.name not in imported)
+        names = stored_names(lines, jobs)
+    new = []
+    for step, name in zip(steps, names, strict=True):
+        if name is None:
+            new.append(step)
+        else:
+            step.job = replace(step.job, name=name)
+    _name_anew(new, namespace, taken=(job.name for job in jobs))
+
+
+def _name_anew(steps: Sequence[_Step], namespace: str, *, taken: Iterable[str]) -> None:
+    names = free_names((step.entry for step in steps), taken)
+    for step, name in zip(steps, names, strict=True):
+        step.job = replace(step.job, name=f"{namespace}/{name}")
 
 
 def _store(client: Client, steps: Sequence[_Step]) -> None:
@@ -595,10 +608,6 @@ def _imported(client: Client, scopes: Sequence[tuple[str, str]], namespace: str)
         for key, value in dict.fromkeys(scopes)
         for job in client.list_jobs(namespace, f"label.{key}={value}")
     }
-
-
-def _file_labels(jobs: Mapping[str, Job]) -> dict[str, str]:
-    return {name: job.labels.get(LABEL, "") for name, job in jobs.items()}
 
 
 def _refusals(plans: Sequence[Plan], steps: Sequence[_Step]) -> int:

@@ -5,12 +5,14 @@ is usually the same crontab, read in another way. But two hosts can have equal l
 user knows. So a copy is refused unless the user has named the part that differs.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from tocsin._scripts import CRONTAB_LABEL
 from tocsin.crontab._edits import command_of
-from tocsin.crontab._names import PREFIX_CHARS_MAX, digest_of, is_prefix, slugify
+from tocsin.crontab._names import PREFIX_CHARS_MAX, is_prefix, slugify
+from tocsin.crontab._plan import Entry
+from tocsin.crontab._stored import StoredLines
 from tocsin.types import Job
 
 
@@ -54,20 +56,17 @@ class Copy:
         return f"name the file {label}"
 
 
-def copies(created: Mapping[str, Job], others: Iterable[Job]) -> list[Copy]:
-    """Pairs new jobs, which are keyed by their place in a file, with stored jobs of their lines."""
-    by_line = {_line(job): job for job in others if CRONTAB_LABEL in job.labels}
-    return [
-        Copy(where, job, by_line[line])
-        for where, job in created.items()
-        if (line := _line(job)) in by_line
-    ]
+def copies(created: Iterable[tuple[str, Entry, Job]], others: Iterable[Job]) -> list[Copy]:
+    """Pairs new jobs, each with its place in a file and its entry, with their lines' jobs."""
+    stored = StoredLines(job for job in others if CRONTAB_LABEL in job.labels)
+    found = []
+    for where, entry, new in created:
+        # A hash is too short to identify a line among those of all crontabs.
+        equal = (job for job in stored.of(entry) if command_of(job) == command_of(new))
+        if job := next(equal, None):
+            found.append(Copy(where, new, job))
+    return found
 
 
 def _namespace(job: Job) -> str:
     return job.name.partition("/")[0]
-
-
-def _line(job: Job) -> tuple[str, str]:
-    """The digest is too short to identify a line among those of all crontabs."""
-    return digest_of(job.name), command_of(job)

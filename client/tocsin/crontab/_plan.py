@@ -57,7 +57,7 @@ class Entry:
 
     Attributes:
         line_number: from 1.
-        job_name: the job's part of the name, without a namespace; see _job_name for its stability.
+        job_name: the job's name in a first import, without a namespace. It has no argument.
         schedule: cron expression or nickname, one blank between fields.
         time_zone: IANA name; always stated, never the server's.
         command: as the shell gets it: up to the first plain percent sign, escaped ones restored.
@@ -70,6 +70,7 @@ class Entry:
         notes: what was decided for this line, for the plan.
         run_as: the user that the worker switches to; None for the worker's own.
         mails_successes: False if the line has cronie's option -n.
+        line_digest: a hash of the whole line, which ended its job's name before 0.11.0.
     """
 
     line_number: int
@@ -86,6 +87,7 @@ class Entry:
     notes: tuple[str, ...]
     run_as: str | None = None
     mails_successes: bool = True
+    line_digest: str = ""
 
     def payload(self) -> ShellPayload:
         """The payload of the job, for the handler `shell`."""

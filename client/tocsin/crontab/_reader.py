@@ -1,6 +1,5 @@
 """Reads a crontab line by line."""
 
-import hashlib
 import re
 import shlex
 from collections.abc import Callable
@@ -14,9 +13,12 @@ from tocsin.crontab._machine import is_zone_name
 from tocsin.crontab._names import (
     ALMOST_ASSIGNMENT,
     HASH_CHARS,
+    LINE_HASH_CHARS,
     PREFIX_CHARS_MAX,
-    command_slug,
+    Name,
+    digest,
     is_prefix,
+    program_slug,
     slugify,
 )
 from tocsin.crontab._plan import (
@@ -149,7 +151,7 @@ class _Reader:
     # The line number of each variable whose assignment was invalid. Later entries would run with
     # the wrong value, so they are refused until the variable is set again.
     unreadable: dict[str, int] = field(default_factory=dict)
-    names_taken: dict[str, int] = field(default_factory=dict)
+    names_taken: dict[Name, int] = field(default_factory=dict)
 
     def check_line_ends(self, lines: list[str]) -> None:
         if any(line.endswith("\r") for line in lines):
@@ -295,7 +297,6 @@ class _Reader:
                 "pass --tz with an IANA name such as Europe/Berlin, or write CRON_TZ= above",
             )
         command, stdin = split_stdin(raw_command)
-        written = command
         if option := _MAIL_OPTION.match(command):
             command = command[option.end() :]
             notes.append("-n only limits cronie's mail to failures and is left out")
@@ -325,10 +326,12 @@ class _Reader:
         home = self.env.get("HOME")
         if home is not None:
             notes.append(f"runs in {home}, from HOME")
+        # Other settings and --tz are left out: changing those changes the job, and makes no other.
+        identity = self.env.get("CRON_TZ", ""), schedule, user if self.system else ""
         self.entries.append(
             Entry(
                 line_number=line_number,
-                job_name=self._job_name(schedule, user, raw_command, written),
+                job_name=self._job_name(identity, command),
                 schedule=schedule,
                 time_zone=time_zone,
                 command=command,
@@ -341,6 +344,7 @@ class _Reader:
                 notes=(zone_note, *notes),
                 run_as=user if self.all_users else None,
                 mails_successes=option is None,
+                line_digest=digest(*identity, raw_command)[:LINE_HASH_CHARS],
             )
         )
 
@@ -408,23 +412,12 @@ class _Reader:
             return explicit, f"time zone {explicit} from CRON_TZ on line {self.zone_line}"
         return self.default_zone, f"time zone {self.default_zone}, without CRON_TZ"
 
-    def _job_name(self, schedule: str, user: str, raw_command: str, command: str) -> str:
-        """A name derived from the line's content, so that moving it does not rename its job.
-
-        The hash covers the schedule, the command, the user of a system crontab and CRON_TZ, but
-        not other settings nor --tz: changing those changes the job instead of making another.
-        Equal lines are told apart by their order.
-        """
-        parts = (
-            self.env.get("CRON_TZ", ""),
-            schedule,
-            user if self.system else "",
-            raw_command,
-        )
-        digest = hashlib.sha256("\0".join(parts).encode()).hexdigest()
-        name = f"{self.prefix}-{command_slug(command)}-{digest[:HASH_CHARS]}"
+    def _job_name(self, identity: tuple[str, ...], command: str) -> str:
+        """The name for a first import. Lines with the same program and identity are numbered."""
+        program = program_slug(command)
+        name = Name(f"{self.prefix}-{program}", digest(program, *identity)[:HASH_CHARS])
         count = self.names_taken[name] = self.names_taken.get(name, 0) + 1
-        return name if count == 1 else f"{name}-{count}"
+        return str(name._replace(number=count))
 
 
 # ---- the parts of a line

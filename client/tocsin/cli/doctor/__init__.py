@@ -17,7 +17,7 @@ from tocsin.cli.doctor._work import survey_work
 from tocsin.errors import TocsinError
 
 # These checks can report each of thousands of queues or workers, so only the first few are printed.
-FLEET_CHECKS = "queues", "workers", "hosts", "redundancy"
+FLEET_CHECKS = "queues", "workers", "hosts", "redundancy", "secrets"
 SHOWN_MAX = 10
 
 

@@ -2,7 +2,9 @@
 
 import contextlib
 import functools
+import os
 import re
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
@@ -13,7 +15,7 @@ import click
 
 from tocsin._durable import make_folder, write_files
 from tocsin._imports.job_files import job_file, job_names
-from tocsin._imports.report import DEFINITIONS_MAX, Imported
+from tocsin._imports.report import DEFINITIONS_MAX, LABEL, Imported
 from tocsin._imports.summary import some
 from tocsin._input.files import source_name
 from tocsin._specs.errors import SpecError
@@ -187,9 +189,14 @@ def finish(
     start = _handover_time(options)
     results: list[Result] = []
     seen: dict[str, Imported] = {}
-    names = job_names([each.name for each in found], options["prefix"] or "")
+    names = _names(settings, source, found, options)
+    uses = Counter(names)
     for each, name in zip(found, names, strict=True):
-        if (first := seen.setdefault(name, each)) is not each:
+        first = seen.setdefault(name, each)
+        if each.public_name and uses[name] > 1:
+            # Numbers would move to other entries when one is removed.
+            each.refuse("name", "only its arguments tell it from another entry; give each a name")
+        elif first is not each:
             remedy = "import it with another --prefix"
             detail = f"also defined in {first.where}; {remedy}"
             each.refuse("name", detail, cause=f"defined twice; {remedy}")
@@ -227,6 +234,41 @@ def finish(
         _note_kept_in_default(options["namespace"], accepted)
         if written:
             _handover.print_steps(source, accepted, folder, start)
+
+
+def _names(
+    settings: Settings, source: str, found: Sequence[Imported], options: Mapping[str, Any]
+) -> list[str]:
+    """A job that an import before 0.11.0 named after its arguments keeps that name.
+
+    Under a new one, its work would run twice.
+    """
+    prefix = options["prefix"] or ""
+    names = job_names([each.public_name or each.name for each in found], prefix)
+    if not any(each.public_name for each in found):
+        return names
+    stored = _stored_names(settings, source, options["namespace"])
+    earlier = job_names([each.name for each in found], prefix)
+    return [
+        old if old in stored or os.path.exists(options["out"] / f"{old}.yaml") else new
+        for old, new in zip(earlier, names, strict=True)
+    ]
+
+
+def _stored_names(settings: Settings, source: str, namespace: str) -> set[str]:
+    """An import needs no cluster, so it continues without an answer."""
+    try:
+        with replace(settings, timeout_s=ASKING_S).client() as client:
+            jobs = client.list_jobs(namespace, f"label.{LABEL}={source}")
+            return {job.name.partition("/")[2] for job in jobs}
+    except ConfigError:
+        return set()
+    except TocsinError as error:
+        _output.note(
+            "warning: the cluster did not list the jobs of earlier imports; if there are any, "
+            f"import into the folder that has their files, or they may run twice ({error})"
+        )
+        return set()
 
 
 def _note_skipped(reasons: Mapping[str, str]) -> None:
