@@ -1,18 +1,15 @@
 """`tocsin crontab`: turns crontabs into jobs, with a plan first.
 
 What a line means is decided by `tocsin.crontab`, and what a deploy may do by `tocsin._deploy`. This
-module names the jobs, stores them, and prints the plan.
+module names the jobs and stores them, and `_crontab_report` prints the plan.
 """
 
 import contextlib
 import functools
 import os
 import re
-import shlex
-import zlib
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -33,31 +30,30 @@ from tocsin._input.files import (
     source_name,
 )
 from tocsin._input.tree import Node
-from tocsin._losses import Losses, losses_json, retired_suffix, suffix, total
+from tocsin._losses import retired_suffix
 from tocsin._owner_labels import owner_label
 from tocsin._scripts import CRONTAB_LABEL
 from tocsin._specs.job_documents import Document, namespace_of
-from tocsin._specs.job_masking import masked_command
 from tocsin._specs.times import known_zone, zone_name
 from tocsin._transport.partial import collecting
 from tocsin.cli import _complete, _output
+from tocsin.cli._crontab_report import Step, note_old_mail, print_plan, print_result, refused_count
 from tocsin.cli._files import BadInput, file_errors, warn
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import DURATION, usage_errors
-from tocsin.crontab import DIFFERENCES_FROM_CRON, Entry, Plan, machine_zone, parse_crontab
+from tocsin.crontab import Entry, Plan, machine_zone, parse_crontab
 from tocsin.crontab._copies import Copy, copies
 from tocsin.crontab._edits import edited, has_related_work
 from tocsin.crontab._machine import (
     current_user,
     insecure_reason,
     is_command,
-    is_user,
     path_problems,
 )
-from tocsin.crontab._names import Name, slugify
+from tocsin.crontab._names import Name
 from tocsin.crontab._plan import NotACrontab
-from tocsin.crontab._stored import Line, StoredLines, free_names, stored_names
+from tocsin.crontab._stored import StoredLines, free_names, stored_names
 from tocsin.errors import (
     ApiError,
     ConfigError,
@@ -72,15 +68,12 @@ from tocsin.types import Job, JobResult, PauseCause, RetryPolicy
 from tocsin.workers.shell_payload import HANDLER
 lazy from tocsin.client import Client
 
-WATCHED_MAX = 100  # the most jobs that one subscription can name
 # Labels a job with its source crontab, so that a later import can find removed lines.
 LABEL = CRONTAB_LABEL
 FOLDER_LABEL = "crontab-folder"  # Finds the jobs of a file that was removed from its folder.
 
 # Debian's cron reads only these names in /etc/cron.d, which leaves out backups and *.dpkg-old.
 _CRON_D_NAME = re.compile(r"[A-Za-z0-9_-]+")
-
-EXIT_REFUSED = 4
 
 
 def _needed(job: str, follower: str) -> str:
@@ -131,23 +124,6 @@ def crontab() -> None:
       tocsin crontab import mycrontab --dry-run
       crontab -l | tocsin crontab import - --tz Europe/Berlin
     """
-
-
-@dataclass
-class _Step:
-    """One line that becomes a job, and what applying it does or would do."""
-
-    source: str
-    entry: Entry
-    job: Job
-    action: str = (
-        "unknown"  # create, update, no change, refused; unknown: the cluster was not asked
-    )
-    why: str = ""
-
-    @property
-    def line(self) -> Line:
-        return self.job.labels[LABEL], self.entry
 
 
 @crontab.command("import", short_help="Create a job for each crontab entry.")
@@ -228,7 +204,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
     is_named = options["namespace"] is not None
     options["namespace"] = options["namespace"] if is_named else "default"
     plans: list[Plan] = []
-    steps: list[_Step] = []
+    steps: list[Step] = []
     scopes: list[tuple[str, str]] = []
     for name in files:
         folder = _folder_label(name, options)
@@ -249,7 +225,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
     _check_names(steps)
     _name_anew(steps, options["namespace"], taken=())
     if options["offline"]:
-        _finish(settings, plans, steps, [], options, lost={}, at_stake={}, done=False)
+        print_result(settings, plans, steps, [], options, lost={}, at_stake={}, done=False)
         return
     with contextlib.ExitStack() as stack:
         try:
@@ -261,7 +237,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
                 _check_copies(client, steps, plan, options["namespace"], is_named=is_named)
         except (ApiError, ConfigError) as error:
             # Show the parsed lines before reporting the error.
-            _print_plan(settings, plans, steps)
+            print_plan(settings, plans, steps)
             if options["dry_run"] and isinstance(error, ConfigError | Unavailable):
                 _output.note("note: add --offline for a dry run without a cluster")
             if isinstance(error, NotAllowed) and not is_named:
@@ -272,23 +248,23 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
         # The reader's own warnings are printed with their lines.
         known = {each.message for crontab in plans for each in crontab.warnings}
         warn(each for each in plan.warnings if not any(message in each for message in known))
-        done = not options["dry_run"] and (options["partial"] or not _refusals(plans, steps))
+        done = not options["dry_run"] and (options["partial"] or not refused_count(plans, steps))
         if done:
             _store(client, steps)
         outcome = finish(client, plan, plan.results) if done else predict(client, plan)
         _note_outcome(client, plan, outcome, done=done)
-        _note_old_mail(client, steps, options["namespace"])
+        note_old_mail(client, steps, options["namespace"])
     if options["prune"]:
         gone = [*outcome.names("delete"), *outcome.names("retire")]
     lost = {name: plan.lost[name] for name in outcome.names("delete")}
     at_stake = {name: plan.lost[name] for name in outcome.names("retire")}
-    _finish(settings, plans, steps, gone, options, lost=lost, at_stake=at_stake, done=done)
+    print_result(settings, plans, steps, gone, options, lost=lost, at_stake=at_stake, done=done)
     if outcome.errors():
         click.get_current_context().exit(1)
 
 
 def _implied_namespace(
-    client: Client, steps: Sequence[_Step], scopes: Sequence[tuple[str, str]]
+    client: Client, steps: Sequence[Step], scopes: Sequence[tuple[str, str]]
 ) -> str:
     """Moves the steps to the credential's namespace, and returns it.
 
@@ -319,7 +295,7 @@ def _implied_namespace(
     return namespace
 
 
-def _with_jobs(steps: Sequence[_Step], jobs: Mapping[str, Job]) -> Iterator[tuple[str, str]]:
+def _with_jobs(steps: Sequence[Step], jobs: Mapping[str, Job]) -> Iterator[tuple[str, str]]:
     """Yields a file's label and a job's name, for each line that has a job from that file."""
     stored = StoredLines(jobs.values())
     for label, entry in (step.line for step in steps):
@@ -328,7 +304,7 @@ def _with_jobs(steps: Sequence[_Step], jobs: Mapping[str, Job]) -> Iterator[tupl
 
 
 def _check_copies(
-    client: Client, steps: Sequence[_Step], plan: deploy.Plan, namespace: str, *, is_named: bool
+    client: Client, steps: Sequence[Step], plan: deploy.Plan, namespace: str, *, is_named: bool
 ) -> None:
     """Raises WouldRunTwice if a new line has a job that this import neither defines nor prunes."""
     entries = {step.job.name: step.entry for step in steps}
@@ -352,7 +328,7 @@ def _check_copies(
 
 def _plan_deploy(
     client: Client,
-    steps: Sequence[_Step],
+    steps: Sequence[Step],
     scopes: Sequence[tuple[str, str]],
     options: Mapping[str, Any],
 ) -> tuple[deploy.Plan, list[str]]:
@@ -385,13 +361,13 @@ def _plan_deploy(
 
 
 def _inherit_pauses(
-    steps: Sequence[_Step], stored: Mapping[str, Job], gone: Sequence[Job]
+    steps: Sequence[Step], stored: Mapping[str, Job], gone: Sequence[Job]
 ) -> list[str]:
     """Makes the job of an edited line start paused if its earlier job is. Returns the warnings.
 
     An edit must not restart work that someone has stopped.
     """
-    new_steps: dict[str, _Step] = {}
+    new_steps: dict[str, Step] = {}
     for step in steps:
         if (own := stored.get(step.job.name)) is None:
             new_steps[step.job.name] = step
@@ -414,7 +390,7 @@ def _is_own(job: Job) -> bool:
     return label is None or label[0] == LABEL
 
 
-def _document(step: _Step) -> Document:
+def _document(step: Step) -> Document:
     line = step.entry.line_number
     return Document(f"{step.source}:{line}", step.job, Node({}, line))
 
@@ -507,7 +483,7 @@ def _check_prune(name: str, plans: Sequence[Plan]) -> None:
             )
 
 
-def _step(plan: Plan, entry: Entry, labels: dict[str, str], options: dict[str, Any]) -> _Step:
+def _step(plan: Plan, entry: Entry, labels: dict[str, str], options: dict[str, Any]) -> Step:
     entry = replace(entry, time_zone=zone_name(entry.time_zone))
     job = Job(
         name=f"{options['namespace']}/{entry.job_name}",
@@ -519,7 +495,7 @@ def _step(plan: Plan, entry: Entry, labels: dict[str, str], options: dict[str, A
         lease_duration=options["lease"],
         retry_policy=RetryPolicy(max_attempts=1),  # as in cron
     )
-    return _Step(plan.source_name, entry, job)
+    return Step(plan.source_name, entry, job)
 
 
 def _folder_label(name: str, options: dict[str, Any]) -> dict[str, str]:
@@ -534,7 +510,7 @@ def _label(source: str, options: dict[str, Any]) -> str:
     return re.sub(r"[^A-Za-z0-9._-]+", "-", text)[:63]
 
 
-def _check_names(steps: Sequence[_Step]) -> None:
+def _check_names(steps: Sequence[Step]) -> None:
     """Rejects files with the same name, whose jobs would overwrite each other."""
     sources: dict[tuple[str, str], str] = {}
     for step in steps:
@@ -548,7 +524,7 @@ def _check_names(steps: Sequence[_Step]) -> None:
 
 
 def _keep_names(
-    client: Client, steps: Sequence[_Step], imported: Mapping[str, Job], namespace: str
+    client: Client, steps: Sequence[Step], imported: Mapping[str, Job], namespace: str
 ) -> None:
     """Gives each line the name of its stored job, or else one that no job has."""
     lines = [step.line for step in steps]
@@ -566,13 +542,13 @@ def _keep_names(
     _name_anew(new, namespace, taken=(job.name for job in jobs))
 
 
-def _name_anew(steps: Sequence[_Step], namespace: str, *, taken: Iterable[str]) -> None:
+def _name_anew(steps: Sequence[Step], namespace: str, *, taken: Iterable[str]) -> None:
     names = free_names((step.entry for step in steps), taken)
     for step, name in zip(steps, names, strict=True):
         step.job = replace(step.job, name=f"{namespace}/{name}")
 
 
-def _store(client: Client, steps: Sequence[_Step]) -> None:
+def _store(client: Client, steps: Sequence[Step]) -> None:
     """Stores all changed jobs, or none: validating one at a time cannot foresee a full quota."""
     stored: list[Job] = []
     replaced: dict[str, Job] = {}
@@ -607,199 +583,4 @@ def _imported(client: Client, scopes: Sequence[tuple[str, str]], namespace: str)
         job.name: job
         for key, value in dict.fromkeys(scopes)
         for job in client.list_jobs(namespace, f"label.{key}={value}")
-    }
-
-
-def _refusals(plans: Sequence[Plan], steps: Sequence[_Step]) -> int:
-    return sum(len(plan.refused) for plan in plans) + sum(
-        step.action == "refused" for step in steps
-    )
-
-
-def _finish(
-    settings: Settings,
-    plans: Sequence[Plan],
-    steps: Sequence[_Step],
-    gone: Sequence[str],
-    options: dict[str, Any],
-    *,
-    lost: Mapping[str, Losses],
-    at_stake: Mapping[str, Losses],
-    done: bool,
-) -> None:
-    """Prints the plan, what was done with it, and what the user should know.
-
-    Args:
-        lost: By deleted job, what goes with it.
-        at_stake: By retired job, the work that keeps it.
-    """
-    refused = _refusals(plans, steps)
-    if settings.output in {"json", "yaml"}:
-        data = _plan_json(plans, steps, gone, done=done)
-        if options["prune"]:
-            data["losses"] = {name: losses_json(each) for name, each in lost.items()}
-            data["atStake"] = {name: losses_json(each) for name, each in at_stake.items()}
-        _output.show_object(settings, lambda: data, name="", text=lambda: None)
-    else:
-        _print_plan(settings, plans, steps)
-    if settings.output in ("table", "wide"):
-        click.echo(_summary(steps, refused, done=done, deleted=len(lost), retired=len(at_stake)))
-    if lost:
-        detail = suffix(total(lost.values()))
-        _output.note(f"{'deleted' if done else 'would delete'}: {' '.join(lost)}{detail}")
-    if gone and not refused and not options["prune"]:
-        _output.note(
-            f"warning: no longer in the file but still a job: {' '.join(gone)}; --prune deletes"
-            " such jobs, unless a person has paused them"
-        )
-    if any(step.action in ("create", "unknown") for step in steps):
-        for difference in DIFFERENCES_FROM_CRON:
-            _output.note(f"note: {difference}")
-    for note in _mail_notes(steps, options["namespace"]).values():
-        _output.note(note)
-    _note_users(sorted({step.entry.run_as for step in steps if step.entry.run_as}))
-    if refused and not options["partial"]:
-        _output.note(
-            "error: lines were refused, so nothing was imported; correct them, or pass --partial "
-            "to import the others"
-        )
-        click.get_current_context().exit(EXIT_REFUSED)
-
-
-def _mail_notes(steps: Sequence[_Step], namespace: str) -> dict[str, str]:
-    """How to create the subscriptions that replace each MAILTO, by names that edits keep."""
-    groups: dict[tuple[str, str, bool], list[str]] = {}
-    for step in steps:
-        if step.action != "refused" and (address := step.entry.env.get("MAILTO")):
-            key = step.job.labels[LABEL], address, step.entry.mails_successes
-            groups.setdefault(key, []).append(step.job.name)
-    notes = {}
-    for (label, address, mails_successes), jobs in groups.items():
-        destination = slugify(address, 63)
-        events = " --on problems,succeeded --only-with-output --include-output" * mails_successes
-        for first in range(0, len(jobs), WATCHED_MAX):
-            digest = zlib.crc32(ascii((label, address, mails_successes, first)).encode())
-            name = f"{_mail_prefix(namespace, label)}{digest:08x}"
-            words = shlex.join([name, "--update", "--destination", destination])
-            watched = shlex.join(f"--job={job}" for job in jobs[first : first + WATCHED_MAX])
-            notes[name] = (
-                f"note: to mail {address}, put a URL like mailtos://HOST?from=...&to=... in the "
-                f"file {namespace}/{destination} of the notify worker's --destinations-dir, "
-                f"and run: tocsin notification create {words}{events} {watched}"
-            )
-    return notes
-
-
-def _mail_prefix(namespace: str, label: str) -> str:
-    return f"{namespace}/{slugify(label, 48)}-mail-"
-
-
-def _note_old_mail(client: Client, steps: Sequence[_Step], namespace: str) -> None:
-    prefixes = {_mail_prefix(namespace, step.job.labels[LABEL]) for step in steps}
-    with contextlib.suppress(ApiError):  # The import itself has succeeded.
-        names = (job.name for job in client.list_jobs(namespace, "handler=notify"))
-        own = {name for name in names if name[:-8] in prefixes}
-        if old := " ".join(sorted(own - _mail_notes(steps, namespace).keys())):
-            _output.note(f"warning: a MAILTO is gone; run: tocsin notification delete {old}")
-
-
-def _note_users(users: Sequence[str]) -> None:
-    if users:
-        allowed = " ".join(f"--allow-user {user}" for user in users)
-        _output.note(f"note: start the workers as root with `tocsin worker shell {allowed}`")
-    if missing := [user for user in users if not is_user(user)]:
-        _output.note(
-            f"warning: this machine has no user {', '.join(missing)}; check that the workers' "
-            "hosts do, and that each line has a user field"
-        )
-
-
-def _print_plan(settings: Settings, plans: Sequence[Plan], steps: Sequence[_Step]) -> None:
-    """The table of jobs on stdout; each refused line, warning and decision on stderr."""
-    if settings.output == "name":
-        for step in steps:
-            click.echo(step.job.name)
-    elif settings.output in ("table", "wide") and steps:
-        _output.table(
-            ["LINE", "JOB", "SCHEDULE", "ZONE", "COMMAND", "ACTION"],
-            [
-                [
-                    f"{step.source}:{step.entry.line_number}",
-                    step.job.name,
-                    step.entry.schedule,
-                    step.entry.time_zone,
-                    masked_command(step.entry.command),
-                    step.action,
-                ]
-                for step in steps
-            ],
-            spare=("ZONE", "LINE", "COMMAND"),
-        )
-    for plan in plans:
-        for problem in plan.problems:
-            where = f"{plan.source_name}:{problem.line_number}"
-            fix = f"; {problem.fix}" if problem.fix else ""
-            _output.note(f"{where}: {problem.severity}: {problem.message}{fix}")
-    remarks: dict[tuple[str, str], list[str]] = {}
-    for step in steps:
-        line = str(step.entry.line_number)
-        if step.why:
-            _output.note(f"{step.source}:{line}: refused: {step.why}")
-        for remark in step.entry.notes:
-            remarks.setdefault((step.source, remark), []).append(line)
-    for (source, remark), lines in remarks.items():
-        _output.note(f"{source}:{','.join(lines)}: {remark}")
-
-
-def _summary(
-    steps: Sequence[_Step], refused: int, *, done: bool, deleted: int, retired: int
-) -> str:
-    counts = Counter(step.action for step in steps)
-    counts.update(delete=deleted, retire=retired)
-    changes = [
-        f"{verb} {counts[verb]}" if not done else f"{counts[verb]} {verb}d"
-        for verb in ("create", "update", "delete", "retire")
-        if counts[verb]
-    ]
-    if counts["unknown"]:
-        changes.append(f"create or update {counts['unknown']}")
-    said = ", ".join(changes)
-    said = (said if done else f"would {said}") if changes else "no changes"
-    rest = [f"{counts['no change']} unchanged"] if changes and counts["no change"] else []
-    rest += [f"{refused} refused"] if refused else []
-    return ", ".join([said, *rest])
-
-
-def _plan_json(
-    plans: Sequence[Plan], steps: Sequence[_Step], gone: Sequence[str], *, done: bool
-) -> dict[str, Any]:
-    return {
-        "applied": done,
-        "jobs": [
-            {
-                "source": step.source,
-                "line": step.entry.line_number,
-                "job": step.job.name,
-                "schedule": step.entry.schedule,
-                "timeZone": step.entry.time_zone,
-                "command": masked_command(step.entry.command),
-                **({"user": step.entry.run_as} if step.entry.run_as else {}),
-                "action": step.action,
-                "why": step.why,
-                "notes": list(step.entry.notes),
-            }
-            for step in steps
-        ],
-        "problems": [
-            {
-                "source": plan.source_name,
-                "line": problem.line_number,
-                "severity": problem.severity,
-                "message": problem.message,
-                "fix": problem.fix,
-            }
-            for plan in plans
-            for problem in plan.problems
-        ],
-        "noLongerInFile": list(gone),
     }
