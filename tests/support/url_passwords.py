@@ -57,7 +57,7 @@ MASKED |= {
     "mysql -p'a b' shop": "mysql -p'***' shop",
 }
 UNCHANGED = (
-    "PWD=/home/shop OLDPWD=/srv\nPWD=/srv/app",
+    "PWD=/srv/shop OLDPWD=/srv\nPWD=/srv/app",
     "HOME=/root;PWD=/srv/app;LANG=C",
     "cd /srv; PWD=$(pwd); pwd=/tmp; make",
     "jdbc:oracle:thin:@//db:1521/shop",
