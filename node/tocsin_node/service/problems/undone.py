@@ -15,8 +15,9 @@ from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work import written_off
+from tocsin_node.core.rules.undone_work.undone import entry_of_run
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import Kind
+from tocsin_node.core.undone import Entry, Kind
 from tocsin_node.leader.blocked.stuck import Stuck, StuckRuns, Why
 from tocsin_node.leader.dispatch.sessions import Serving
 from tocsin_node.planning import advice, undone
@@ -254,7 +255,12 @@ class Reader:
             if summary is not None and (key := _key_of(summary.row)) > after:
                 found[key] = summary.row
             failed = [] if only_quiet else await self._failed_runs(name, after, most, summary)
-            for row in await self.of_job(job, failed):
+            stuck = self._stuck_rows(job)
+            from_ms, _ = _start_in(name, after)
+            entries: Iterable[Entry] = undone.entries_from(self._state, name, from_ms, is_wanted)
+            if summary is None:  # Otherwise any of them may be part of the summary.
+                entries = await self._first_entries(job, entries, stuck, from_ms, most=most)
+            for row in await self._of_job(job, failed, entries, stuck):
                 if summary is not None and by_cause.is_grouped(row):
                     await self._pace.pause_if_expired()
                     continue
@@ -269,19 +275,46 @@ class Reader:
                 yield found[key]
                 await self._pace.pause_if_expired()
 
-    async def of_job(self, job: Job, failed: list[str] | None = None) -> list[Row]:
-        """A job's rows in no order. A stuck run's row replaces that of its entry."""
-        stuck, found = self._stuck_rows(job), []
-        for row in undone.rows(self._state, job, failed):
-            own = stuck.pop(row.run, None)
-            found.append(row if own is None or own.quiet else own._replace(entry=row.entry))
+    async def _first_entries(
+        self, job: Job, entries: Iterable[Entry], stuck: dict[str, Row], from_ms: int, *, most: int
+    ) -> list[Entry]:
+        """As many of some sorted entries as it takes to fill a page that starts at `from_ms`."""
+        first: list[Entry] = []
+        times: set[int] = set()  # those that are sure to have a row on the page
+        for entry in entries:
+            time_ms = entry.bounds_ms[0]
+            if len(times) >= most and time_ms not in times:
+                break
+            first.append(entry)
+            is_own_row = entry.run and not entry.settled and entry.run not in stuck
+            row = Row(job.name, entry.kind, entry.time_ms, run=entry.run)
+            if is_own_row and time_ms > from_ms and self._shows(job, row):
+                times.add(time_ms)
             await self._pace.pause_if_expired()
-        return [
-            row
-            for row in (*found, *stuck.values(), *undone.failing_rows(self._state, job))
-            if not hidden_work.is_hidden(self._state, row, self._caller)
-            if not self._stuck.removed.has(job, row.run)
-        ]
+        return first
+
+    async def _of_job(
+        self, job: Job, failed: list[str], entries: Iterable[Entry], stuck: dict[str, Row]
+    ) -> list[Row]:
+        """A job's rows in no order. A stuck run's row replaces that of its entry, unless quiet."""
+        state, unlisted, found = self._state, dict(stuck), []
+        for row in undone.rows(state, job, failed, entries):
+            own = unlisted.pop(row.run, None)
+            shown = row if own is None or own.quiet else own._replace(entry=row.entry)
+            if self._shows(job, shown):
+                found.append(shown)
+            await self._pace.pause_if_expired()
+        for row in unlisted.values():
+            is_replaced = row.quiet and entry_of_run(state, job.name, row.run) is not None
+            if self._shows(job, row) and not is_replaced:
+                found.append(row)
+            await self._pace.pause_if_expired()
+        return found + [row for row in undone.failing_rows(state, job) if self._shows(job, row)]
+
+    def _shows(self, job: Job, row: Row) -> bool:
+        """The waiting runs of a retired job have rows of their own."""
+        is_hidden = hidden_work.is_hidden(self._state, row, self._caller)
+        return not (is_hidden or self._stuck.removed.has(job, row.run))
 
     async def _waiting_rows(self, job: Job, is_wanted: Callable[[bool], bool]) -> list[Row]:
         """The rows of the waiting runs that nothing will start, such as those of a retired job.
