@@ -6,13 +6,18 @@ The tests count Python calls, so the machine's load does not change their result
 import cProfile
 import pstats
 from contextlib import contextmanager
+from datetime import UTC
 from unittest.mock import patch
 
 import pytest
 
+from tests.support.bounds import lowered
 from tocsin import AsyncClient, Permanent, Trigger, Worker
 from tocsin.testing import Cluster
+from tocsin.v1 import job_pb2
 from tocsin_node import replica
+from tocsin_node.core.rules.resources import eviction
+from tocsin_node.planning import undone as reader
 from tocsin_node.service.jobs import _dismissals
 from tocsin_node.service.problems import undone
 
@@ -36,6 +41,10 @@ def calls_of_entries():
 
     with patch.object(replica, "apply_payloads", counted):
         yield counts
+
+
+class Closed(Permanent):
+    pass
 
 
 def failing_worker(calls, slots):
@@ -71,6 +80,35 @@ async def test_failed_times_and_their_repair_take_entries_of_bounded_work():
     assert await most_calls(900) < 1.5 * await most_calls(300)
 
 
+@pytest.mark.parametrize("page_size", [1, 7])
+async def test_a_page_unfolds_only_its_own_times(page_size):
+    calls = []
+    with lowered({"rules.undone_work.undone.ENTRIES_MAX": 4}):
+        async with Cluster.embedded(patience=600) as cluster:
+            client = AsyncClient(cluster._pool(), timeout=600)
+            policies = {"latest_only": False, "overlap": "allow"}
+            await client.apply_job("post", handler="post", cron="* * * * *", **policies)
+            worker = Worker(capture_logging=False)
+
+            @worker.handler(name="post")
+            async def post(ctx):
+                calls.append(ctx.nominal_time)
+                # The times of two entries alternate, because their kinds of error differ.
+                raise (Closed if len(calls) % 2 else Permanent)("the bank is down")
+
+            await cluster.serve(worker)
+            await cluster.advance("120m")
+            request = job_pb2.ListUndoneRequest(parent="default/post", page_size=page_size)
+            pages = client._pages(lambda stubs: stubs.jobs.ListUndone, request)
+            with patch.object(reader, "at_time", wraps=reader.at_time) as at_time:
+                rows = [work async for page in pages for work in page.work]
+
+    assert [row.nominal_time.ToDatetime(UTC) for row in rows] == calls
+    assert len({row.reason for row in rows}) == 2
+    page_count = len(rows) // page_size + 1
+    assert len(rows) / 2 < at_time.call_count <= page_count * (page_size + 3)
+
+
 async def held_keys(cluster, count):
     """Leaves each account with a failed run that holds its key, and the first with a later run."""
     client, calls = AsyncClient(cluster._pool(), timeout=600), []
@@ -100,6 +138,32 @@ async def test_a_dismissal_frees_held_keys_in_entries_of_bounded_work(has_start,
             return max(counts)
 
     assert await most_calls(300) < 1.5 * await most_calls(50)
+
+
+@pytest.mark.parametrize("has_end", [False, True])
+async def test_a_dismissal_in_batches_takes_the_dropped_runs_unless_it_has_a_period(
+    has_end, monkeypatch
+):
+    monkeypatch.setattr(_dismissals, "HOLDERS_AT_ONCE", 2)
+    monkeypatch.setattr(eviction, "_extra_bytes_max", lambda state: 0)
+    async with Cluster.embedded() as cluster:
+        client, calls = AsyncClient(cluster._pool()), []
+        job = {"params": {"account": {}}, "concurrency_key": "a-{{param.account}}", "keep_runs": 1}
+        await cluster.serve(failing_worker(calls, slots=1))
+        for overlap in "allow", "in_order":
+            await client.apply_job("post", handler="post", overlap=overlap, **job)
+            await client.trigger_many([Trigger("post", params={"account": each}) for each in "abc"])
+            await cluster.advance("1s")
+        rows = await client.list_undone("default/post")
+        assert sum(row.holds_key for row in rows) == 3
+        (dropped,) = (row for row in rows if row.kind == "dropped")
+
+        to_time = cluster.now if has_end else None
+        planned = await client.dismiss("post", to_time=to_time, validate_only=True)
+        done = await client.dismiss("post", to_time=to_time)
+        left = [(row.kind, row.count) for row in await client.list_undone("default/post")]
+        assert left == ([("dropped", dropped.count)] if has_end else [])
+        assert done.dismissed_count == planned.dismissed_count == len(rows) - has_end
 
 
 def release(*, has_remind):
