@@ -117,6 +117,7 @@ BROAD_FILES = (
     "api/test_probes.py",
     "api/test_worker_admission.py",
     "apps/test_deploys.py",
+    "apps/test_fixed_dates.py",
     "apps/test_flask.py",
     "apps/test_job_sync.py",
     "apps/test_prune_owners.py",

@@ -21,7 +21,7 @@ def problem(worker: Any, modules: Collection[str]) -> str:
         holders = {name: _globals(name).get(variable) for name in list(sys.modules)}
         own = [name for name, each in holders.items() if each is worker]
         for name, other in holders.items():
-            if type(other) is not type(worker) or other is worker:
+            if other is None or other is worker or type(other) is not type(worker):
                 continue
             missing = sorted(other._declarations.keys() - worker._declarations.keys())
             missing = missing or sorted(other._handlers.keys() - worker._handlers.keys())
