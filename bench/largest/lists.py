@@ -70,6 +70,8 @@ async def held_keys(team: Team, client: AsyncClient, count: int) -> AsyncIterato
         await service.until_called(count)
         yield "list"
         await _read_list(client, name, count)
+        yield "count by cause"
+        await client.list_undone(name, group_above=20)
         yield "edit"
         await team.store([job | {"priority": 7}])
         yield "dismiss none"

@@ -6,6 +6,7 @@ import aiohttp
 
 from tests.support.dashboard import Pages, dashboard
 from tocsin import Job
+from tocsin_node.web.pages.rendering import TEMPLATES
 
 
 async def test_the_filter_finds_blocked_jobs_beyond_the_first_page(monkeypatch):
@@ -51,3 +52,8 @@ async def test_a_bulk_retry_leaves_out_a_cancelled_key_unless_asked(monkeypatch)
             return int(answer["matchedCount"]), int(answer.get("cancelledKeyCount", 0))
 
         assert [await retry(), await retry(includeCancelledKeys=True)] == [(1, 1), (2, 0)]
+
+
+def test_a_duration_is_rounded_before_its_unit_is_chosen():
+    shown = map(TEMPLATES.filters["elapsed"], (-0.002, 0.1 + 0.2, 0.9996, 1.2345, 59.97))
+    assert list(shown) == ["0ms", "300ms", "1s", "1.23s", "1m 0s"]

@@ -126,11 +126,11 @@ async def test_a_job_with_many_entries_does_not_hide_another(site):
     )
     await site.cluster.advance(1)
     loud, _ = await sections(site)
-    assert len(entries(loud)) == undone.ROWS_PER_JOB + 1
-    assert "All entries of default/ingest" in loud
-    assert "default/load" in entries(loud)[-1]
+    many, other = entries(loud)
+    assert text(many).startswith("Failed 60 runs · List each one 60 runs")
+    assert "default/load" in other
 
-    path, seen = PAGE, []
+    path, seen = f"{PAGE}?each=1", []
     while path:
         loud, _ = await sections(site, path)
         seen += words(loud)

@@ -15,7 +15,15 @@ from tocsin._transport.retry import new_request_id
 from tocsin.errors import FailedPrecondition, InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
 from tocsin_node.core.model import namespace_of
-from tocsin_node.web.pages import event_words, history, job_days, problems, trigger, undone
+from tocsin_node.web.pages import (
+    event_words,
+    excluded_days,
+    history,
+    job_days,
+    problems,
+    trigger,
+    undone,
+)
 from tocsin_node.web.pages.definition import definition_of
 from tocsin_node.web.pages.view import View
 
@@ -91,12 +99,13 @@ async def job(view: View) -> Response:
         _grid(view, found.job),
         undone.read(view, name),
     )
-    filling, timers, durations, changes, trouble = await asyncio.gather(
+    filling, timers, durations, changes, trouble, excluded = await asyncio.gather(
         view.get(job_pb2.GetBackfillRequest(name=name)),
         _timers(view, found.job),
         _durations(view),
         history.recent(view),
         problems.of_job(view, found, listing),
+        excluded_days.of_job(view, found.job),
     )
     return await view.render(
         "job",
@@ -105,6 +114,8 @@ async def job(view: View) -> Response:
         has_central_paging=found.subscribers.central_paging,
         single_host=found.single_host,
         dismissals=found.dismissals,
+        dismissed_keys=found.dismissed_keys,
+        excluded=excluded,
         dependants=found.dependants,
         definition=definition_of(found.job, view.settings.config),
         timeline=timeline,

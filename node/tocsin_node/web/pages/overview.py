@@ -3,9 +3,11 @@
 import asyncio
 from collections.abc import Collection, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
 
 from starlette.responses import RedirectResponse, Response
 
+from tocsin._advice import counted
 from tocsin.v1 import job_pb2, overview_pb2, worker_pb2
 from tocsin_node.core.model import namespace_of
 from tocsin_node.web.pages import excluded_days, problems, undone
@@ -14,6 +16,17 @@ from tocsin_node.web.pages.problems import QUEUE_CAUSES
 from tocsin_node.web.pages.view import View
 
 BAR_MINUTES = 15
+
+_CAPTIONS = {
+    "undone": "jobs that owe work",
+    "blocked": "jobs that cannot proceed",
+    "overdue": "jobs past a deadline",
+}
+
+
+class Tile(NamedTuple):
+    number: str
+    caption: str
 
 
 async def overview(view: View) -> Response:
@@ -42,7 +55,7 @@ async def overview(view: View) -> Response:
         "overview",
         summary=summary,
         found=found,
-        job_counts=_job_counts(found, listing),
+        tiles=_tiles(found, listing),
         placed=problems.place(problems.by_queue(groups, served), listing),
         late_jobs=[
             late for late in summary.late_jobs if not _is_explained(late.run, groups, unserved)
@@ -55,21 +68,26 @@ async def overview(view: View) -> Response:
     )
 
 
-def _job_counts(found: job_pb2.ListProblemsResponse, listing: undone.Listing) -> dict[str, str]:
-    """The text of each kind's tile. That of undone work must agree with the list below it.
+def _tiles(found: job_pb2.ListProblemsResponse, listing: undone.Listing) -> dict[str, Tile]:
+    """The tile of each kind of problem. That of undone work counts the list below it.
 
     The scan of problems can be older than the list, and counts a stuck run's job only as blocked.
     """
-    counts = {kind: found.job_counts.get(kind, 0) for kind in ("undone", "blocked", "overdue")}
-    texts = {
-        kind: f"{count:,}" if found.scan_time.seconds else "?" for kind, count in counts.items()
+    tiles = {
+        kind: Tile(
+            f"{found.job_counts.get(kind, 0):,}" if found.scan_time.seconds else "?", caption
+        )
+        for kind, caption in _CAPTIONS.items()
     }
-    listed_count = len(listing.loud.jobs)
-    if listing.loud.is_paged:
-        texts["undone"] = f"{max(listed_count, counts['undone']):,}+"
-    elif not listing.problem:
-        texts["undone"] = f"{listed_count:,}"
-    return texts
+    loud = listing.loud
+    if listing.problem and not loud:
+        return tiles
+    is_cut = loud.is_paged or bool(listing.problem)
+    has_more = is_cut or any(job.has_more for job in loud.jobs)
+    count = f"{sum(job.item_count for job in loud.jobs):,}{'+' if has_more else ''}"
+    job_count = max(len(loud.jobs), found.job_counts.get("undone", 0) if is_cut else 0)
+    jobs = f"{'at least ' if is_cut else ''}{counted(job_count, 'job')}"
+    return tiles | {"undone": Tile(count, f"in {jobs}" if loud else "no job owes work")}
 
 
 def _is_idle_queue(problem: job_pb2.Problem, served: Collection[str]) -> bool:

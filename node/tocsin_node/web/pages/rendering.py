@@ -5,6 +5,8 @@ import math
 import re
 from collections.abc import Iterable
 from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from itertools import islice
 from typing import Any
 
 import jinja2
@@ -21,6 +23,7 @@ from tocsin_node.core.endings import CHILDREN_FAILED
 from tocsin_node.web.pages import event_words, links, undone_buttons
 
 _INDENTED_DEPTH_MAX = 32  # Indentation grows with the square of the depth.
+_SEARCH_WORDS_MAX = 12
 _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
 # A message may begin with the name of a job, node or host, so only these words are capitalised.
 _OPENING = re.compile(
@@ -91,9 +94,10 @@ def _excluded_period(period: Any) -> str:
 
 def _elapsed(value: Duration | float) -> str:
     seconds = value.ToMilliseconds() / 1000 if isinstance(value, Duration) else value
-    if 0 <= seconds < 1:
-        return f"{seconds * 1000:.0f}ms"
-    if seconds < 60:
+    # The unit depends on the rounded value, so that 0.9996 is not shown as 1000ms.
+    if (milliseconds := max(0, round(seconds * 1000))) < 1000:
+        return f"{milliseconds}ms"
+    if round(seconds, 1) < 60:
         return f"{seconds:.3g}s"
     minutes, seconds = divmod(round(seconds), 60)
     hours, minutes = divmod(minutes, 60)
@@ -173,6 +177,11 @@ def _counted(count: float, noun: str = "") -> str:
     return f"{count:,.0f} {noun}{'' if count == 1 else 's'}" if noun else f"{count:,.0f}"
 
 
+def _bound(value: float) -> str:
+    """A parameter's limit, which the API holds as a float. A browser quotes it in its messages."""
+    return format(Decimal(repr(value)).normalize(), "f")
+
+
 def _pretty(content: bytes) -> str:
     try:
         value = json.loads(content)
@@ -185,6 +194,12 @@ def _pretty(content: bytes) -> str:
 def _arguments(run: Any) -> str:
     """A handler's arguments. A delivery's payload is its destination, which may hold a secret."""
     return "" if run.HasField("event") else input_words(run.handler, run.payload).get("args", "")
+
+
+def _search_words(cause: Any) -> str:
+    """Words with which a search of runs finds those of a `FailureCause`."""
+    words = dict.fromkeys(re.findall(r"\w{2,40}", f"{cause.error_kind} {cause.error}"))
+    return " ".join(islice(words, _SEARCH_WORDS_MAX))
 
 
 def _axis_top(values: Iterable[float], least: float) -> float:
@@ -225,6 +240,8 @@ TEMPLATES.filters.update(
     last_line=last_line,
     shorten=shorten,
     arguments=_arguments,
+    search_words=_search_words,
+    bound=_bound,
     params_text=params_text,
     event_label=event_words.label_of,
     scheduled=lambda run: run.nominal_time if run.HasField("nominal_time") else run.due_time,

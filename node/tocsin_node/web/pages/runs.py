@@ -14,6 +14,7 @@ from tocsin.errors import InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.admission.due import AHEAD_MS_MAX
 from tocsin_node.core.model import CHILD_MARK
+from tocsin_node.service._filters import is_run_term
 from tocsin_node.web.pages import undone, undone_buttons
 from tocsin_node.web.pages.view import View
 
@@ -22,15 +23,13 @@ CHILDREN_SHOWN = 20
 
 _PART_TERMS = ("part=", "host=", "parent=", "child=", "cause=CHILD")
 _WORD = re.compile(r'(?:[^\s"]|"[^"]*")+')
-_TERM = re.compile(r"[a-z_]+[=<>]|(?:label|param)\.\S+=|AND$|\*$")
 
 
 async def search(view: View) -> Response:
-    words = _WORD.findall(view.query("q"))
-    terms = [word if _TERM.match(word) else f"text={word}" for word in words]
+    words = [word for word in _WORD.findall(view.query("q")) if word not in ("AND", "*")]
+    terms = [word if is_run_term(word) else f"search={word}" for word in words]
     if state := view.query("show").upper():
         terms.append(f"state={state}")
-    terms = [term for term in terms if term != "*"]
     try:
         found = await _find(view, [*terms, "child=true"] if view.query("parts") else terms)
         parts = await _named_parts(view, terms)
@@ -42,18 +41,23 @@ async def search(view: View) -> Response:
 
 
 async def _named_parts(view: View, terms: list[str]) -> list[run_pb2.Run]:
-    """The newest parts whose own name has a word of the search, such as a customer's name.
+    """The newest parts whose own name or error has a word of the search, such as a customer.
 
     A list of runs leaves out parts unless its filter has a term about them.
     """
-    texts = (term.removeprefix("text=") for term in terms if term.startswith("text="))
+    texts = (term.partition("=")[2] for term in terms if term.startswith(("search=", "text=")))
     words = [text.strip('"').casefold() for text in texts]
     is_elsewhere = any(view.query(key) for key in ("page", "parts", "deliveries"))
     if not words or is_elsewhere or any(term.startswith(_PART_TERMS) for term in terms):
         return []
     found = await _find(view, [*terms, "child=true"])
-    named = (run for run in found.runs if any(word in run.part.name.casefold() for word in words))
+    named = (run for run in found.runs if any(word in _own_text(run) for word in words))
     return list(named)[:CHILDREN_SHOWN]
+
+
+def _own_text(part: run_pb2.Run) -> str:
+    error = part.attempts[-1].error.message if part.attempts else ""
+    return f"{part.part.name} {error}".casefold()
 
 
 async def _find(view: View, terms: list[str]) -> Any:

@@ -8,16 +8,20 @@ from typing import Any
 
 from tocsin.errors import ApiError, InvalidArgument, NotAllowed
 from tocsin.v1 import job_pb2, run_pb2
+from tocsin_node.core.undone import Kind
 from tocsin_node.web.pages import undone_buttons
 from tocsin_node.web.pages.undone_buttons import Buttons
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 25
 ROWS_PER_JOB = 5  # on the overview, so that one job cannot hide the others
+GROUP_ABOVE = 20  # failures, on their job's page
 
 # The query parameters that hold the page tokens.
 LOUD_PAGE = "undone_page"
 QUIET_PAGE = "quiet_page"
+
+_COUNTING_KINDS = Kind.OLDER, Kind.DROPPED, Kind.RETRIED, Kind.REMOVED, Kind.HELD
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +32,15 @@ class JobWork:
     rows: list[tuple[job_pb2.UndoneWork, Buttons]]
     has_more: bool
     buttons: Buttons
+
+    @property
+    def item_count(self) -> int:
+        """How many entries and runs its rows show, one by one or as counts."""
+        return sum(_item_count(row) for row, _ in self.rows)
+
+    @property
+    def followers(self) -> list[str]:
+        return sorted({name for row, _ in self.rows for name in row.followers})
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,8 +136,11 @@ async def _pages(view: View, parent: str) -> Sequence[job_pb2.ListUndoneResponse
 
 
 async def _page(view: View, parent: str, **fields: Any) -> job_pb2.ListUndoneResponse:
-    rows_per_job = 0 if "/" in parent else ROWS_PER_JOB
-    request = job_pb2.ListUndoneRequest(parent=parent, rows_per_job=rows_per_job, **fields)
+    request = job_pb2.ListUndoneRequest(parent=parent, **fields)
+    if "/" not in parent:
+        request.rows_per_job = request.group_above = ROWS_PER_JOB
+    elif not view.query("each"):
+        request.group_above = GROUP_ABOVE
     found: job_pb2.ListUndoneResponse = await view.get(request)
     return found
 
@@ -139,13 +155,24 @@ def _section(found: job_pb2.ListUndoneResponse, is_continued: bool, *, others: S
         has_more = rows[-1].has_more
         may_begin_earlier = is_continued and rows is by_job[0]
         may_continue = bool(found.next_page_token) and rows is by_job[-1]
-        is_whole = not (may_begin_earlier or may_continue or has_more)
+        is_whole = not (may_begin_earlier or may_continue or has_more or _is_summary(rows[0]))
         buttons = Buttons()
         if not (others.is_paged or name in elsewhere):
             buttons = undone_buttons.of_job(rows, is_whole=is_whole)
         own = [(row, undone_buttons.of_row(row)) for row in rows]
         jobs.append(JobWork(name, own, has_more, buttons))
     return Section(jobs, found.next_page_token, is_continued or bool(found.next_page_token))
+
+
+def _is_summary(row: job_pb2.UndoneWork) -> bool:
+    """Whether a row replaces its job's failed rows. It is then the job's first."""
+    return row.HasField("by_cause") and not row.run
+
+
+def _item_count(row: job_pb2.UndoneWork) -> int:
+    if _is_summary(row) or row.kind in _COUNTING_KINDS:
+        return row.count
+    return 1 if row.holds_key else 1 + row.waiting_count
 
 
 def _why_incomplete(view: View) -> str:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from tocsin import _advice
 from tocsin.errors import NotFound
@@ -25,6 +25,11 @@ BEGUN = {
 }
 
 
+class Parts(NamedTuple):
+    names: Sequence[str] = ()  # those that the dialog offers
+    undone_count: int = 0
+
+
 async def repair(view: View, asked: Asked) -> Plan:
     found = await view.call(asked.copy(validate_only=True))
     parent = found.plan.parent
@@ -44,7 +49,7 @@ async def repair(view: View, asked: Asked) -> Plan:
 async def dismiss(view: View, asked: Asked) -> Plan:
     job = asked.request.name
     run, _, named_part = asked.request.run.partition(CHILD_MARK)
-    parts = await _parts(view, job, run) if run and not named_part else []
+    parts = await _parts(view, job, run) if run and not named_part else Parts()
     choice = asked.options.get("part", "")
     request = asked.copy(note=asked.options.get("note", "").strip())
     if choice not in ("", WHOLE_RUN):
@@ -56,11 +61,13 @@ async def dismiss(view: View, asked: Asked) -> Plan:
     dry_run.validate_only = True
     found = await view.call(dry_run)
     request.plan_digest = "" if asked.accepts_changes else found.plan_digest
-    must_choose = bool(parts) and not choice
+    must_choose = bool(parts.names) and not choice
     values = {
         "request": request,
         "found": found,
-        "parts": parts,
+        "parts": parts.names,
+        "part_count": parts.undone_count,
+        "run": run,
         "must_choose": must_choose,
         "whole_run": WHOLE_RUN,
         "blocked_handler": _advice.BLOCKED_HANDLER,
@@ -69,13 +76,21 @@ async def dismiss(view: View, asked: Asked) -> Plan:
     return Plan("dismiss", values, calls, _dismissed, condition=found.plan_digest)
 
 
-async def _parts(view: View, job: str, run: str) -> list[str]:
-    """Some of the parts that can be dismissed by themselves. An entry outlives its run."""
+async def _parts(view: View, job: str, run: str) -> Parts:
+    """The parts that can be dismissed by themselves. An entry outlives its run."""
     listed = await view.call(job_pb2.ListUndoneRequest(parent=job, page_size=ROWS_READ))
-    names = [part for row in listed.work if row.run == run for part in row.parts]
+    rows = [row for row in listed.work if row.run == run]
+    names = [part for row in rows for part in row.parts]
+    count = sum(row.part_count for row in rows)
     with suppress(NotFound):
-        names += open_parts((await view.call(run_pb2.GetRunRequest(name=run))).run)
-    return [name for name in dict.fromkeys(names) if name != LISTING]
+        found = (await view.call(run_pb2.GetRunRequest(name=run))).run
+        if not rows and found.children.failed_count:
+            request = run_pb2.ListRunsRequest(parent=job, filter=f"parent={run} state=FAILED")
+            names += (each.part.name for each in (await view.call(request)).runs if each.undone)
+        names += open_parts(found)
+        count = count or found.children.failed_count + found.children.cancelled_count
+    names = [name for name in dict.fromkeys(names) if name != LISTING]
+    return Parts(names, count)
 
 
 def _dismissed(answers: Sequence[job_pb2.DismissFailuresResponse]) -> Outcome:
