@@ -14,6 +14,7 @@ can differ from the result of the covering run's own occurrence, because `backfi
 the result of a single occurrence.
 """
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 
@@ -150,10 +151,12 @@ def failed_times(state: State, name: str, *, beyond_ledger: bool = False) -> lis
     stored = state.retention.of(name)
     known = (run for run in own if (run.nominal_time_ms or 0) > stored.unknown_ms)
     results = {run.nominal_time_ms: run.state for run in known}
-    results.update(stored.results().items())
-    floor_ms = -1 if beyond_ledger else state.ledger[name].floor_ms
     failed = (time_ms for time_ms, result in results.items() if result is RunState.FAILED)
-    return sorted(time_ms for time_ms in failed if time_ms is not None and time_ms > floor_ms)
+    with_result = set(stored.times())  # A stored result outranks that of a run.
+    times = [time_ms for time_ms in failed if time_ms is not None and time_ms not in with_result]
+    times = sorted(times + stored.failed_times())
+    floor_ms = -1 if beyond_ledger else state.ledger[name].floor_ms
+    return times[bisect_right(times, floor_ms) :]
 
 
 def _inferred(state: State, job: Job, time_ms: int) -> RunState | None:

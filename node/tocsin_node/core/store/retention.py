@@ -117,6 +117,11 @@ class Results(Record, frozen=True):
         values = struct.unpack(f">{self.count}q", self.packed)
         return {value >> 2: _STATES[value & 3] for value in values}
 
+    def failed_times(self) -> list[int]:
+        values = struct.unpack(f">{self.count}q", self.packed)
+        failed = _STATES.index(RunState.FAILED)
+        return [value >> 2 for value in values if value & 3 == failed]
+
     def with_result(self, time_ms: int, result: RunState | None) -> Results:
         """Returns a copy with one time's result set, or removed if `result` is None.
 

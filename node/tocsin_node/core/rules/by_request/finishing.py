@@ -39,7 +39,13 @@ class Busy:
         self._runs: dict[tuple[str, int], Run] = {}
         self._covering: list[tuple[Period, Run]] = []
         for run in _unfinished(state, job.name):
-            if (period := run.origin.period) is not None and not run.origin.only:
+            origin = run.origin
+            if origin.only:
+                continue
+            # Each command of a repair passes the runs of the earlier ones, so this case is direct.
+            if origin.nominal_time_ms and origin.covers_count == 1 and not origin.upstream:
+                self._runs["", origin.nominal_time_ms] = run
+            elif (period := origin.period) is not None:
                 self._runs[upstream_job(run), period.nominal_time_ms] = run
                 if period.count > 1 and is_known(period):
                     self._covering.append((period, run))

@@ -89,7 +89,8 @@ def run_ended(state: State, run: Run, *, policy: Policy | None) -> None:
 
 
 def _succeeded(state: State, run: Run) -> None:
-    old = run_entries.find(state, run)
+    has_parts = run.origin.only or run.template.is_listed
+    old = run_entries.find(state, run) if has_parts else None
     if run.origin.only and old is not None:
         _parts_ended(state, run, old, old.kind)
         return
