@@ -16,6 +16,8 @@ from tocsin import AsyncClient, Permanent, Trigger, Worker
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2
 from tocsin_node import replica
+from tocsin_node.core.command import CancelRuns, RequestKey
+from tocsin_node.core.rules.by_request import dismissing
 from tocsin_node.core.rules.resources import eviction
 from tocsin_node.planning import undone as reader
 from tocsin_node.service.jobs import _dismissals
@@ -107,6 +109,43 @@ async def test_a_page_unfolds_only_its_own_times(page_size):
     assert len({row.reason for row in rows}) == 2
     page_count = len(rows) // page_size + 1
     assert len(rows) / 2 < at_time.call_count <= page_count * (page_size + 3)
+
+
+async def test_a_dismissal_does_not_search_for_the_repairs_that_end_meanwhile(monkeypatch):
+    async with Cluster.embedded(patience=600) as cluster:
+        client, calls = AsyncClient(cluster._pool(), timeout=600), []
+        policies = {"latest_only": False, "overlap": "allow"}
+        await client.apply_job("post", handler="post", cron="* * * * *", **policies)
+        worker = Worker(slots=1, capture_logging=False)
+
+        @worker.handler(name="post")
+        async def post(ctx):
+            calls.append(ctx.nominal_time)
+            raise Permanent("the bank is down")
+
+        await cluster.serve(worker)
+        await cluster.advance("20m")
+        await client.pause_job("post")
+        await client.repair_undone("default/post")
+        unfinished = _dismissals.Dismissals._unfinished
+
+        async def then_all_end(self, *arguments):
+            found = await unfinished(self, *arguments)
+            assert len(found) == 20
+            for name in found:
+                await self._replica.execute(CancelRuns(RequestKey("", b""), (name,), ""))
+            return found
+
+        monkeypatch.setattr(_dismissals.Dismissals, "_unfinished", then_all_end)
+        with patch.object(
+            dismissing, "_stop_other_runs", wraps=dismissing._stop_other_runs
+        ) as scan:
+            assert (await client.dismiss("post")).dismissed_count == 20
+        assert scan.call_count == 0
+        assert await client.list_undone("default/post") == []
+        await client.resume_job("post")
+        await cluster.advance("1s")
+        assert len(calls) == 20
 
 
 async def held_keys(cluster, count):
