@@ -40,8 +40,8 @@ groups:
         expr: >-
           topk by (job) (1, group by (job, url) (tocsin_dashboard_info))
           or on (job) (job:tocsin_dashboard_info:group and on (job) job:tocsin_jobs_unknown:group)
-      # These three keep their values while a job's alert fires: its count, the time of its newest
-      # failure, and that time as it was when the alert began. A job that has no count or time gets 1 and 0.
+      # A job's count, the time of its newest failure, and that time as it was when its alert began.
+      # The first and the last stay while the alert fires. A job that has no count or time gets 1 and 0.
       - record: tocsin_job:tocsin_job_undone_count:max
         expr: >-
           max by (job, tocsin_job) (tocsin_job_undone_count)
@@ -49,10 +49,7 @@ groups:
           or group by (job, tocsin_job) (tocsin_job:tocsin_job_needs_attention:group{kind="undone"})
       - record: tocsin_job:tocsin_job_undone_time_seconds:max
         expr: >-
-          max by (job, tocsin_job) (
-            tocsin_job_undone_time_seconds
-            or (tocsin_job:tocsin_job_undone_time_seconds:max and on (job, tocsin_job) ALERTS{alertname="TocsinJobUndone"})
-          )
+          max by (job, tocsin_job) (tocsin_job_undone_time_seconds)
           or 0 * group by (job, tocsin_job) (tocsin_job:tocsin_job_needs_attention:group{kind="undone"})
       - record: tocsin_job:tocsin_job_undone_time_seconds:first
         expr: >-
@@ -81,23 +78,34 @@ groups:
             {{ with printf "job:tocsin_dashboard_info:group{job=%q}" $labels.job | query -}}
             {{ . | first | label "url" }}/?namespace={{ $labels.tocsin_namespace }}#undone
             {{- end }}
-      # Alertmanager notifies again only for a new alert. So after a further failure, a job has this
-      # second one, whose label "again" is the minute of its newest failure.
+      # When a job last paged, and its newest failure then. A further failure is due for a page once
+      # an hour has passed. Prometheus keeps this time, so a new leader does not start the hour again.
+      - record: tocsin_job:tocsin_job_page_time_seconds:last
+        expr: >-
+          time() * group by (job, tocsin_job) (
+            tocsin_job:tocsin_job_undone_time_seconds:max > tocsin_job:tocsin_job_undone_time_seconds:paged
+            and time() - tocsin_job:tocsin_job_page_time_seconds:last >= 3600
+          )
+          or (tocsin_job:tocsin_job_page_time_seconds:last and on (job, tocsin_job) ALERTS{alertname="TocsinJobUndone"})
+          or time() * group by (job, tocsin_job) (tocsin_job:tocsin_job_undone_time_seconds:max)
+      - record: tocsin_job:tocsin_job_undone_time_seconds:paged
+        expr: >-
+          (tocsin_job:tocsin_job_undone_time_seconds:max and tocsin_job:tocsin_job_page_time_seconds:last == time())
+          or (tocsin_job:tocsin_job_undone_time_seconds:paged and on (job, tocsin_job) ALERTS{alertname="TocsinJobUndone"})
+      # Alertmanager notifies again only for a new alert. So for further failures, a job has this second
+      # one. Its label "again" is only the hour of the page, so that two Prometheus servers agree on it.
       - alert: TocsinJobUndone
         expr: >-
           group without (alertname, alertstate, severity) (ALERTS{alertname="TocsinJobUndone", again=""})
           * on (job, tocsin_job) group_left tocsin_job:tocsin_job_undone_count:max
           * on (job, tocsin_job) group_left (again) count_values by (job, tocsin_job) (
             "again",
-            60 * floor((
-              tocsin_job:tocsin_job_undone_time_seconds:max > tocsin_job:tocsin_job_undone_time_seconds:first
-            ) / 60)
+            3600 * floor(tocsin_job:tocsin_job_page_time_seconds:last / 3600)
+            and tocsin_job:tocsin_job_undone_time_seconds:paged > tocsin_job:tocsin_job_undone_time_seconds:first
           )
         labels: {severity: warning, again: "{{ $labels.again | humanizeTimestamp }}"}
         annotations:
-          summary: >-
-            {{ $labels.tocsin_job }} got more undone work at {{ $labels.again | humanizeTimestamp }}
-            ({{ printf "%.0f" $value }} on its list)
+          summary: '{{ $labels.tocsin_job }} got more undone work ({{ printf "%.0f" $value }} on its list)'
           description: *verbs
           dashboard: *dashboard
       # When each job became blocked. This replaces "for", which a restart of Prometheus resets.

@@ -24,6 +24,7 @@ from tocsin_node.runtime.ports import free_ports
 
 SHIPPED = ROOT / "deploy/prometheus"
 WAIT_S = 3  # replaces the two minutes of the rules
+HOUR_S = 15  # replaces the hour between two pages of a job
 
 
 class Incident(NamedTuple):
@@ -144,6 +145,8 @@ def _prometheus_file(folder, targets, alertmanager, evaluation_interval):
     for name in config["rule_files"]:
         rules = re.sub(r"for: 2m\b", f"for: {WAIT_S}s", (SHIPPED / name).read_text())
         rules = rules.replace("interval: 15s", "interval: 1s")
+        if name == "paging.yml":
+            rules = rules.replace("3600", str(HOUR_S))
         (folder / name).write_text(rules.replace(">= 2 * 60", f">= {WAIT_S}"))
     (manager,) = config["alerting"]["alertmanagers"]
     manager["static_configs"] = [{"targets": [alertmanager]}]

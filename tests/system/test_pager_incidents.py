@@ -1,4 +1,4 @@
-"""Each failure opens an incident in a pager that merges events by key, and a dismissal closes it.
+"""A failure opens an incident in a pager that merges events by key, and a dismissal closes it.
 
 PagerDuty's `dedup_key` and Opsgenie's alias are both the hash of Alertmanager's group key.
 """
@@ -38,10 +38,11 @@ def client(scratch, pager):
     ProcessCluster(scratch).until_listening("n1")
     start_worker(scratch, "default")
     with Client(scratch.config, timeout=PATIENCE_S) as client:
+        until(lambda: list(client.list_workers()))  # Otherwise the first job pages as blocked.
         yield client
 
 
-def test_each_failure_gets_a_new_key_and_a_dismissal_ends_its_page(pager, client):
+def test_a_later_failure_gets_a_new_key_and_a_dismissal_ends_its_page(pager, client):
     keys = []
 
     def fail(job):

@@ -1,11 +1,13 @@
 """Three teams are paged through real nodes, workers, Prometheus and Alertmanager."""
 
+import time
+
 import pytest
 import yaml
 
 from tests.docs.pages import block
 from tests.support.cluster import PATIENCE_S, ProcessCluster
-from tests.support.paging import WAIT_S, paging
+from tests.support.paging import HOUR_S, WAIT_S, paging
 from tests.support.waiting import until
 from tocsin import Client
 from tocsin_node.runtime.ports import free_ports
@@ -140,3 +142,30 @@ def test_each_team_gets_its_own_page_once_until_the_fix(scratch, pager, client):
     until(lambda: len(delivered(pager, "resolved")) >= 3, logs=lambda: str(pager.pages))
     assert (delivered(pager, "firing"), delivered(pager, "resolved")) == (PROBLEMS, PROBLEMS)
     assert pager.query("tocsin_job_needs_attention") == []
+
+
+def test_a_job_that_keeps_failing_opens_one_incident_an_hour(scratch, pager, client):
+    start_worker(scratch, "default")
+    until(lambda: list(client.list_workers()))
+    for job in "pay/receipt", "pay/bill":
+        client.apply_job(job, command="false", max_attempts=1, overlap="allow")
+    began_s = time.monotonic()
+
+    def incident_count(job):
+        summaries = (each.summary for each in pager.incidents.copy().values())
+        return sum("TocsinJobUndone" in each and job in each for each in summaries)
+
+    def fail_until(job, count):
+        def has_paged():
+            client.trigger("pay/receipt").wait(timeout=PATIENCE_S)
+            assert incident_count("pay/receipt") <= 1 + (time.monotonic() - began_s) // HOUR_S
+            return incident_count(job) >= count
+
+        until(has_paged, f"incident {count} of {job}")
+
+    fail_until("pay/receipt", 1)
+    client.trigger("pay/bill")
+    fail_until("pay/bill", 1)
+    client.transfer_leadership()
+    fail_until("pay/receipt", 3)
+    assert incident_count("pay/bill") == 1

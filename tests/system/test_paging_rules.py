@@ -1,6 +1,7 @@
 """The paging rules with their real waits, and the routes, checked by promtool and amtool."""
 
 import shlex
+from itertools import pairwise
 
 import pytest
 import yaml
@@ -93,11 +94,11 @@ def undone(first, last, *, count, failed_minute, **labels):
 def undone_page(count, url, since, again=None):
     labels = {"job": "tocsin", "tocsin_namespace": "pay", "tocsin_job": "pay/close"}
     labels |= {"kind": "undone", "severity": "warning"}
-    labels["since"] = f"1970-01-01 00:{since:02}:01 +0000 UTC"
+    labels["since"] = f"1970-01-01 {since // 60:02}:{since % 60:02}:01 +0000 UTC"
     summary = "has undone work"
     if again is not None:
-        labels["again"] = f"1970-01-01 00:{again:02}:00 +0000 UTC"
-        summary = f"got more undone work at {labels['again']}"
+        labels["again"] = f"1970-01-01 {again:02}:00:00 +0000 UTC"
+        summary = "got more undone work"
     annotations = {
         "summary": f"pay/close {summary} ({count} on its list)",
         "description": f'"{_advice.listing("pay/")}" shows the work and why it is undone. '
@@ -108,33 +109,56 @@ def undone_page(count, url, since, again=None):
     return {"exp_labels": labels, "exp_annotations": annotations}
 
 
-def test_undone_work_pages_with_its_count_and_again_only_for_a_new_failure(tmp_path):
-    """Each phase has another leader. There is none from minute 16 to 19."""
-    phases = [
-        # First and last minute, count, newest failure, and the failure that was notified again.
-        (0, 4, 1, 0, None),
-        (5, 9, 3, 5, 5),
-        (10, 15, 2, 0, 5),  # The newest failure was repaired.
-        (20, 22, 2, 0, 5),
-        (23, 25, 2, 23, 23),  # One was repaired, and another has failed.
-        (32, 35, 1, 31, None),  # The list was empty in between.
-    ]
-    inputs, expected = [scanned(26, 31)], {28: [], 31: [], 38: []}
-    for first, last, count, failed_minute, again in phases:
-        node, url = f"n{first}", f"https://n{first}"
-        inputs += undone(first, last, count=count, failed_minute=failed_minute, node=node)
+def check_pages(folder, phases):
+    """Each phase has another leader. Between two phases, there is none.
+
+    A phase has its first and last minute, the job's count, the minute of its newest failure, and
+    the alerts' `since` as a minute and `again` as an hour. With a count of 0, nothing may fire.
+    """
+    inputs, expected = [], {}
+    for first, last, count, failed_minute, since, again in phases:
+        node, url, pages = f"n{first}", f"https://n{first}", []
         inputs += [series("dashboard_info", first, last, url=url, node=node)]
-        inputs += [scanned(first, MINUTES if last == 35 else last, node=node)]
-        since = 0 if first < 32 else failed_minute
-        pages = [undone_page(count, url, since)]
-        pages += [undone_page(count, url, since, again)] if again else []
-        expected |= dict.fromkeys(range(first, last + 1), pages)
-    expected |= dict.fromkeys(range(16, 20), expected[15])
+        inputs += [scanned(first, last, node=node)]
+        if count:
+            inputs += undone(first, last, count=count, failed_minute=failed_minute, node=node)
+            pages += [undone_page(count, url, since)]
+            pages += [undone_page(count, url, since, again)] if again else []
+        # An alert outlasts its problem by two minutes.
+        expected |= dict.fromkeys(range(first if count else first + 2, last + 1), pages)
+    for (_, last, *_), (first, *_) in pairwise(phases):
+        expected |= dict.fromkeys(range(last + 1, first), expected[last])
     checks = [
         {"alertname": "TocsinJobUndone", "eval_time": f"{minute}m", "exp_alerts": pages}
         for minute, pages in expected.items()
     ]
-    run_test(tmp_path, inputs, alert_rule_test=checks)
+    run_test(folder, inputs, alert_rule_test=checks)
+
+
+def test_undone_work_pages_with_its_count_and_again_only_for_a_new_failure(tmp_path):
+    phases = [
+        (0, 4, 1, 0, 0, None),
+        (5, 59, 3, 5, 0, None),
+        (60, 69, 3, 5, 0, 1),  # The failures of minute 5 have waited for the hour to end.
+        (70, 75, 2, 0, 0, 1),  # The newest failure was repaired.
+        (80, 89, 3, 80, 0, 1),
+        (90, 178, 2, 0, 0, 1),  # So was this one, before it was due for a page.
+        (179, 185, 2, 179, 0, 2),  # After a quiet hour, a failure pages at once.
+        (186, 191, 0, None, None, None),
+        (192, 195, 1, 191, 191, None),  # So does one after the list was empty.
+    ]
+    check_pages(tmp_path, phases)
+
+
+def test_a_job_that_keeps_failing_pages_once_an_hour_whatever_the_clock_and_the_leader(tmp_path):
+    """It begins to fail two minutes before a full hour."""
+    again_by_minute = [None] * 60 + [1] * 60 + [2] * 60 + [3] * 5
+    phases = [
+        (minute, minute, minute, minute, 58, again)
+        for minute, again in enumerate(again_by_minute, start=58)
+        if minute not in range(90, 100)
+    ]
+    check_pages(tmp_path, phases)
 
 
 def test_a_worker_that_restarts_pages_nobody_even_before_an_election(tmp_path):
