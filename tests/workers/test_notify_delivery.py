@@ -113,7 +113,8 @@ def test_new_keys_are_omitted_at_their_defaults():
 @pytest.fixture
 def chat(tmp_path, monkeypatch, dns):
     """An HTTPS server that every host name and port leads to."""
-    pem, tls = self_signed(tmp_path, "hooks.slack.com", "discord.com", TEAMS_HOST)
+    pagers = "events.pagerduty.com", "api.opsgenie.com"
+    pem, tls = self_signed(tmp_path, "hooks.slack.com", "discord.com", TEAMS_HOST, *pagers)
     monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(pem))
     with contextlib.closing(Site(tls)) as site:
         found = socket.getaddrinfo("127.0.0.1", site.port)
@@ -152,6 +153,25 @@ def test_chat_services_get_a_readable_message(chat, store, caplog, url, key):
     failed = failure({"destination": "chat"}, destinations_dir=folder)
     assert (failed.kind, failed.retryable, "400" in str(failed)) == ("delivery-failed", True, True)
     assert TOKEN not in str(failed) + caplog.text
+
+
+@pytest.mark.parametrize(
+    ("url", "key", "option"),
+    [(f"pagerduty://a@{TOKEN}", "dedup_key", "dedup"), (f"opsgenie://{TOKEN}", "alias", "alias")],
+)
+def test_a_pager_gets_one_key_for_all_failures_of_a_job(chat, store, url, key, option):
+    chat.default = reply(202, b'{"requestId": "1"}')
+    events = [
+        EVENT,
+        replace(EVENT, run="team/report/later"),
+        replace(EVENT, job="team/other"),
+        replace(EVENT, events=(EVENT, replace(EVENT, job="team/third"))),
+    ]
+    for event in events:
+        deliver({"destination": "pager"}, event, destinations_dir=store(pager=url))
+    deliver({"destination": "pager"}, EVENT, destinations_dir=store(pager=f"{url}?{option}=own"))
+    keys = [json.loads(body).get(key) for _, _, _, body in chat.requests]
+    assert keys == ["failing:team/report", "failing:team/report", "failing:team/other", None, "own"]
 
 
 def test_email(store):

@@ -20,6 +20,7 @@ from typing import Any
 from tocsin._transport.tls import accept_private_cas, trust_system
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ConfigError, Overloaded
+from tocsin.types import Event
 from tocsin.worker._capture._secrets import Masker, Secrets, namespace_of, url_parts
 from tocsin.workers._blocking import call_until_stopped
 from tocsin.workers._http_sender import parse_retry_after
@@ -28,6 +29,8 @@ from tocsin.workers._pacing import RATE_LIMITED, Pacer
 
 TIMEOUT_S = 60.0
 RECIPIENTS_MAX = 900  # the most that a checkpoint can record
+# For each pager, the attribute of Apprise's service under which it merges messages.
+_INCIDENT_KEYS = {"Pager Duty": "dedup", "Opsgenie": "alias"}
 
 
 @dataclass
@@ -113,6 +116,7 @@ class Destinations:
     def _deliver(self, context: Context, name: str, url: str, sender: Any) -> None:
         service, outcome = sender[0], _Outcome()
         title, body, severity = self._message(context, service)
+        _name_incident(service, context.event)
         earlier = context.checkpoint.decode(errors="replace").split()
         _track_recipients(service, earlier, outcome.delivered)
 
@@ -160,6 +164,13 @@ def _masker(url: str, service: Any) -> Masker:
     if url.lower().startswith("mailto"):
         recipients = {address for _, address in service.targets} | service.cc | service.bcc
     return Masker([*set(url_parts(url)) - recipients, service.password or ""])
+
+
+def _name_incident(service: Any, event: Event | None) -> None:
+    """Makes a job's failures share one incident, unless the destination's URL has its own key."""
+    attribute = _INCIDENT_KEYS.get(service.service_name)
+    if attribute and event and not event.events and not getattr(service, attribute, None):
+        setattr(service, attribute, event.problem_key or None)
 
 
 def _track_recipients(service: Any, earlier: Sequence[str], delivered: list[str]) -> None:
