@@ -4,7 +4,7 @@ import pytest
 
 from tests.features.test_in_order import JOB, MINUTE, PARAMS, Bank
 from tests.features.test_later import HOUR, NOW
-from tocsin import Permanent, Trigger, Worker
+from tocsin import AttemptFailed, Permanent, Trigger, Worker
 from tocsin.testing import Cluster
 from tocsin_node.replica import Replica
 from tocsin_node.service.jobs import _repair_undone
@@ -141,3 +141,22 @@ async def test_an_outage_that_stops_all_keys_reports_no_further_key(bank):
     bank.errors.clear()
     await work(bank, 3, accounts)
     assert len({event.incident.blocked_by for event in bank.events}) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fails_again", [False, True])
+async def test_an_incident_lasts_until_the_last_key_of_an_outage_is_retried(bank, fails_again):
+    await bank.start(max_attempts=1_000)
+    await work(bank, 1, ["healthy"])
+    bank.errors["first", 0] = [AttemptFailed("down", retry_after=160 * MINUTE)]
+    bank.errors["last", 0] = [AttemptFailed("down", retry_after=200 * MINUTE)] * (1 + fails_again)
+    accounts = ["first", "last"]
+    for account in accounts:
+        await bank.send(account, 0)  # It holds up later work from the start.
+    await work(bank, 3, accounts)
+    assert (len(bank.numbers("first")), len(bank.numbers("last"))) == (14, 1)
+    assert [event.kind for event in bank.events] == ["BLOCKED"]
+    await work(bank, 2, accounts)
+    assert bank.events[-1].kind == ("BLOCKED" if fails_again else "UNBLOCKED")
+    if not fails_again:
+        assert len(bank.events) == 2

@@ -13,9 +13,9 @@ from itertools import filterfalse, islice
 from tocsin_node.core import allowances
 from tocsin_node.core.model import EventKind, Incident, namespace_of
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.blocked import explanations
+from tocsin_node.leader.blocked import explanations, stuck_keys
 from tocsin_node.leader.blocked.findings import Audience, Expired, Finding, clock_keys
-from tocsin_node.leader.blocked.kinds import Stall
+from tocsin_node.leader.blocked.kinds import Stall, own_cause
 from tocsin_node.leader.blocked.timers import Timers
 
 CAUSES_MAX = 50  # a team's further causes share one incident
@@ -28,10 +28,14 @@ class ExpiredJobs:
         # None while that incident still does.
         self._covered: dict[tuple[str, str], int | None] = {}
         self._before: dict[tuple[str, str], int | None] = {}
+        # By subscription and reported job, when its reported problem was last found.
+        self._found_ms: dict[tuple[str, str], int] = {}
+        self._found_before_ms: dict[tuple[str, str], int] = {}
         self._pass_count = self._now_ms = 0
 
     def begin_pass(self, now_ms: int) -> None:
         self._before, self._covered, self._now_ms = self._covered, {}, now_ms
+        self._found_before_ms, self._found_ms = self._found_ms, {}
         self._pass_count += 1
 
     def take_over(self, state: State, audience: Audience, opened: list[Incident]) -> Iterator[None]:
@@ -90,6 +94,21 @@ class ExpiredJobs:
                     _finding(audience, other, job, stall).clocks.append(expired)
                 else:
                     _add(audience, counts, expired, is_due=is_due)
+            yield
+
+    def keep_stuck_keys(self, state: State, audience: Audience) -> Iterator[None]:
+        """Keeps a job in its incident until its stuck keys were retried; see stuck_keys.py."""
+        for name in sorted({key.partition(" ")[2] for key in audience.told}):
+            keys = audience.told.intersection((*clock_keys(name), own_cause(name)))
+            if not keys or (job := state.job(name)) is None:
+                continue
+            pair = audience.subscription.name, name
+            is_found = not keys.isdisjoint(audience.findings)
+            found_ms = self._now_ms if is_found else self._found_before_ms.get(pair, self._now_ms)
+            self._found_ms[pair] = found_ms
+            if not is_found and stuck_keys.awaits_retry(state, job, found_ms, self._now_ms):
+                for key in keys:
+                    _finding(audience, key, name, explanations.unknown(name))
             yield
 
     def _is_covered(self, audience: Audience, expired: Expired, timers: Timers) -> bool:

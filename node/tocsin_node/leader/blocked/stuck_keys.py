@@ -2,19 +2,25 @@
 
 A job has one incident for its slow runs, which names the first. The keys that got stuck in the same
 hour form one further problem, so a job causes at most one such event for each hour.
+
+After an outage, the keys recover one by one as their backoffs end. The first slow success lengthens
+the time that the job's runs may take. That would end the incident, and a key that is still in its
+backoff would soon begin a second one. So the incident lasts until each such key has been retried.
 """
 
 from collections.abc import Iterator
 from itertools import chain, islice
 
 from tocsin.diagnostics import Advice
-from tocsin_node.core.model import Job, Run
+from tocsin_node.core.allowances import FLOOR_MS
+from tocsin_node.core.model import Job, Overlap, Run
 from tocsin_node.core.rules.events import audience
 from tocsin_node.core.rules.policies import order
-from tocsin_node.core.store.baselines import assigned_ms
+from tocsin_node.core.store.baselines import assigned_ms, last_failure_ms
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.blocked.clocks import Expiry, JobClocks
 from tocsin_node.leader.blocked.kinds import EXAMPLES, KEY_HELD, RUNS_MAX, Stall
+from tocsin_node.leader.blocked.progress import Progress
 
 PERIOD_MS = 3_600_000
 # A group is reported once it has lasted this long while other keys succeed. By then it has all its
@@ -35,6 +41,20 @@ def groups(clocks: JobClocks) -> dict[str, list[Expiry]]:
         if expiry.run is not None and assigned_ms(expiry.run) is not None:
             found.setdefault(key_of(expiry.run), []).append(expiry)
     return found
+
+
+def awaits_retry(state: State, job: Job, found_ms: int, now_ms: int) -> bool:
+    """Whether a key that was stuck when the job was last found blocked awaits its retry."""
+    own = state.run_indexes.get(job.name)
+    if own is None or job.template.overlap is not Overlap.IN_ORDER:
+        return False
+    stuck = [
+        run
+        for run in map(state.runs.__getitem__, islice(own.active, RUNS_MAX))
+        if 0 < last_failure_ms(run) <= found_ms
+        and (assigned_ms(run) or found_ms) + FLOOR_MS <= found_ms
+    ]
+    return bool(stuck and Progress(state, now_ms).waited_for(job, stuck))
 
 
 def held(state: State, job: Job, now_ms: int) -> Iterator[Stall]:
