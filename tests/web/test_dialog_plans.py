@@ -1,11 +1,14 @@
 """The leader carries out a confirmed repair or dismissal only while its plan is the same."""
 
 import json
+from datetime import timedelta
 
 import pytest
 
-from tests.support.dashboard import asking
+from tests.support.dashboard import asking, confirming
 from tests.web.test_failures import ONCE, site  # noqa: F401
+from tocsin import Cron
+from tocsin_node.core.rules.policies.overlap import QUEUE_ALL_MAX
 from tocsin_node.service.jobs import _dismissals, _repair_undone
 from tocsin_node.web.pages import dialogs
 
@@ -81,6 +84,7 @@ async def test_a_digest_of_another_length_is_refused(failed, rpc, body):
         {"body": []},
         {"requestId": "a b"},
         {"selected": ["default/ingest"] * 101},
+        {"selected": ["default/ingest"], "body": {"note": "x" * 2_000}},
         {"options": {"note": 1}},
         {"options": {"resumeIn": "1e99"}},
         {"unknown": True},
@@ -89,6 +93,29 @@ async def test_a_digest_of_another_length_is_refused(failed, rpc, body):
 async def test_a_dialog_refuses_bad_input(failed, change):
     asked = asking("JobService/PauseJob", {"name": "default/ingest"})
     await failed.post("/dialog", asked | change, status=400)
+
+
+async def test_a_deletion_names_the_first_time_of_a_backlog(site):
+    schedules = [Cron("* * * * *")]
+    await site.create("ingest", schedules=schedules, latest_only=False, queue="idle")
+    await site.cluster.advance(f"{QUEUE_ALL_MAX + 10}m")
+    runs = [run async for run in site.client.list_runs(parent="default/ingest")]
+    first = max(run.nominal_time for run in runs) + timedelta(minutes=1)
+    assert len(runs) < QUEUE_ALL_MAX + 10
+    assert f"times from Mar 1 2025, {first:%H:%M:%S} on will not" in await site.dialog(*DELETE)
+
+
+async def test_a_selection_leaves_out_and_names_a_run_that_it_cannot_change(failed):
+    (ended,) = await failed.client.list_undone()
+    timer = await failed.client.trigger("ingest", key="trial-9", delay="1m")
+    asked = asking("RunService/CancelRuns", {}) | {"selected": [ended.run, timer.name]}
+    shown = await failed.post("/dialog", asked)
+    assert "Cancel 1 run, including 1 future timer?" in shown
+    assert f"{ended.run} has already ended" in shown
+    outcome = json.loads(await failed.post("/dialog", confirming(shown, asked)))
+    assert outcome["message"] == "Cancelling 1 run"
+    await failed.cluster.advance("2m")
+    assert failed.started == ["ingest"]
 
 
 async def call(site, rpc, body, status=200):

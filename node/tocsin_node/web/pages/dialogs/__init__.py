@@ -59,7 +59,7 @@ async def respond(request: Request) -> Response:
     """Returns a plan as HTML, or once that is carried out, its outcome as JSON."""
     view = View(request)
     await view.identify()  # before any parsing
-    asked = await asking.read(request, _PLANNERS.keys())
+    asked = await asking.read(view, _PLANNERS.keys())
     plan = await _planned(view, asked)
     shown = await view.compute(_rendered, view, plan)
     if asked.is_confirmed:

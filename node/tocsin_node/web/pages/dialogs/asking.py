@@ -7,13 +7,14 @@ from dataclasses import dataclass
 from typing import Annotated, Any
 
 import msgspec
-from starlette.requests import Request
 
 from tocsin.errors import InvalidArgument
 from tocsin_node.web import guards, openapi, request_json
 from tocsin_node.web.pages.form_requests import FORM_BYTES_MAX
+from tocsin_node.web.pages.view import View
 
 SELECTED_MAX = 100  # more than a page of any list has
+SELECTION_BYTES_MAX = 1024  # of the request that is copied for each selected row
 HASH_LENGTH = 8  # added to the request id for each selected row
 
 _Selected = Annotated[list[str], msgspec.Meta(max_length=SELECTED_MAX)]
@@ -72,17 +73,25 @@ class Asked:
         return self.request_id + hashlib.sha256(name.encode()).hexdigest()[:HASH_LENGTH]
 
 
-async def read(request: Request, rpcs: Collection[str]) -> Asked:
+async def read(view: View, rpcs: Collection[str]) -> Asked:
     """Raises InvalidArgument."""
+    body = await guards.read_body(view.request, FORM_BYTES_MAX)
+    return await view.compute(_parsed, body, rpcs)
+
+
+def _parsed(body: bytes, rpcs: Collection[str]) -> Asked:
     try:
-        posted = msgspec.convert(await guards.read_object(request, FORM_BYTES_MAX), _Posted)
+        posted = msgspec.convert(guards.object_of(body), _Posted)
     except msgspec.ValidationError as error:
         raise InvalidArgument(str(error)[: request_json.ERROR_LENGTH_MAX]) from None
     if posted.rpc not in rpcs:
         raise InvalidArgument("rpc: no button makes this call")
+    request = request_json.parse(posted.body, _methods()[f"/v1/{posted.rpc}"].input_type)
+    if posted.selected and request.ByteSize() > SELECTION_BYTES_MAX:
+        raise InvalidArgument(f"body: at most {SELECTION_BYTES_MAX} bytes for a selection")
     return Asked(
         rpc=posted.rpc,
-        request=request_json.parse(posted.body, _methods()[f"/v1/{posted.rpc}"].input_type),
+        request=request,
         request_id=posted.request_id,
         selected=list(dict.fromkeys(posted.selected)),
         options=posted.options or {},

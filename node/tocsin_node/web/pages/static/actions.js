@@ -4,39 +4,40 @@ import { decide } from "./dialog.js";
 import { refresh } from "./live.js";
 
 const NEXT_TOAST = "tocsin_toast";
+let acting = null; // the button whose action is under way
 
 /**
  * Runs `action`, which resolves to an outcome or to null, and shows that outcome. Only one action
  * runs at a time. One that opens another page never ends, so its button cannot act again meanwhile.
  */
 export async function act(button, action) {
-  if ($("[data-acting]")) return;
-  setActing(button, true);
+  if (acting) return;
+  acting = button;
+  button.ariaBusy = "true";
   let outcome;
   try {
     outcome = await action();
   } finally {
-    if (!outcome?.page) setActing(button, false);
+    if (!outcome?.page) release();
   }
-  if (outcome?.page) {
+  if (!outcome) return;
+  if (outcome.page) {
     document.dispatchEvent(new Event("saved"));
     sessionStorage.setItem(NEXT_TOAST, outcome.message ?? "");
     return location.assign(outcome.page);
   }
-  if (outcome) {
-    toast(outcome.message, outcome.tone);
-    for (const box of selected()) box.checked = outcome.refused.includes(box.value);
-  }
-  if (!$("#editor, #trigger")) await refresh({ automatic: !outcome });
+  toast(outcome.message, outcome.tone);
+  for (const box of selected()) box.checked = outcome.refused.includes(box.value);
+  if (!$("#editor, #trigger")) await refresh();
 }
 
-function setActing(button, isActing) {
-  button.toggleAttribute("data-acting", isActing);
-  button.ariaBusy = isActing ? "true" : null;
+function release() {
+  if (acting) acting.ariaBusy = null;
+  acting = null;
 }
 
-addEventListener("pageshow", () => {
-  for (const button of $$("[data-acting]")) setActing(button, false); // after the browser's Back
+addEventListener("pageshow", ({ persisted }) => {
+  if (persisted) release(); // The browser's Back has restored this page.
   if (sessionStorage.getItem(NEXT_TOAST) && $("#toast")) toast(sessionStorage.getItem(NEXT_TOAST));
   sessionStorage.removeItem(NEXT_TOAST);
 });

@@ -64,11 +64,8 @@ class Question {
       event.preventDefault();
       this.#confirm();
     };
-    this.#dialog.onclose = () => {
-      if (this.#dialog.open || this.#isConfirming) return; // A call that is under way still reports its outcome.
-      this.#latest++;
-      this.answer.resolve(null);
-    };
+    this.#dialog.onclose = () => this.#dialog.open || this.#goBack();
+    $("[data-back]", this.#dialog).onclick = () => this.#goBack();
     this.#dialog.showModal();
     $("[data-back]", this.#dialog).focus();
   }
@@ -129,6 +126,13 @@ class Question {
     if (!this.#dialog.open) this.#dialog.showModal();
   }
 
+  #goBack() {
+    this.#dialog.close();
+    if (this.#isConfirming) return; // A call that is under way still reports its outcome.
+    this.#latest++;
+    this.answer.resolve(null);
+  }
+
   #setConfirming(isConfirming) {
     this.#isConfirming = isConfirming;
     this.#button.ariaBusy = isConfirming ? "true" : null;
@@ -140,8 +144,6 @@ class Question {
     this.#dialog.close();
   }
 }
-
-on("click", "#confirm [data-back]", () => $("#confirm").close());
 
 // The second click of a double click would confirm a plan that has only just replaced another.
 on("click", "#confirm .primary", (_, event) => event.detail > 1 && event.preventDefault());
