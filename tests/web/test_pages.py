@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from tests.support.api import DEADLINE_S
-from tests.support.dashboard import asking
+from tests.support.dashboard import asking, button_of
 from tests.support.web_cluster import web_cluster, working
 from tocsin import Every, Job, Notify, Permanent, Worker
 from tocsin_node.web.pages import frame
@@ -114,8 +114,10 @@ async def test_each_side_is_offered_the_end_of_its_own_namespace_pause(web):
     await red.call("PauseQueue", name="red", kind="QUEUE_KIND_NAMESPACE", note=HOSTILE)
     own, admin = await text_of(web, path, token=red.secret), await text_of(web, path)
     assert (own.count("ResumeQueue"), admin.count("ResumeQueue")) == (1, 2)
-    for words in ("Paused by an admin:</strong> disks", "Paused by its team:", "It stays paused"):
+    for words in ("Paused by an admin:</strong> disks", "Paused by its team:"):
         assert words in own
+    resume = asking(*button_of(own, "Resume"))
+    assert "It stays paused" in await text_of(web, "/dialog", resume, token=red.secret)
     assert "<i x" not in own
     assert path in await text_of(web, "/", token=red.secret)
 
