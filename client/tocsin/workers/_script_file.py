@@ -15,6 +15,7 @@ from tocsin._supervisor.protocol import Command
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed
 from tocsin.worker._capture._secrets import Masker
+from tocsin.workers._shell_steps import script_text
 from tocsin.workers.shell_payload import ShellPayload
 
 log = logging.getLogger("tocsin.worker")
@@ -29,7 +30,7 @@ _IMPORT_ERRORS = {
 
 @contextlib.contextmanager
 def as_script(
-    context: Context, command: Command, payload: ShellPayload, masker: Masker
+    context: Context, command: Command, payload: ShellPayload, masker: Masker, *, finishes: bool
 ) -> Iterator[tuple[Command, list[str]]]:
     """Yields the command to run, and a list that gets the names of the files deleted on exit."""
     deleted: list[str] = []
@@ -43,7 +44,7 @@ def as_script(
             # Otherwise `env` would report this as exit code 127, like the script's own failure.
             if words[1:] == [program] and not _is_installed(program, command):
                 raise FileNotFoundError("it is not installed in the job's PATH")
-            path = _write(_scripts.file_text(payload.command), command, stack)
+            path = _write(script_text(payload, finishes=finishes), command, stack)
         except OSError as error:
             raise AttemptFailed(f"cannot start {program}: {error}", kind="start-failed") from None
         try:

@@ -106,7 +106,8 @@ def _list_parts(policy: ShellPolicy, context: Context, payload: bytes) -> PartLi
     command, masker = _prepare(context, listing, policy, KILL_GRACE, is_listing=True)
     printed = PrintedList(masker)
     output = Output(log=context.control.log)
-    with as_script(context, command._replace(outputs=2), listing, masker) as (complete, _):
+    command = command._replace(outputs=2)
+    with as_script(context, command, listing, masker, finishes=False) as (complete, _):
         ended = supervise(
             complete, context.control, [printed.add, lambda chunk: output.add(masker.feed(chunk))]
         )
@@ -153,8 +154,9 @@ def run_shell(
     output = Output(
         log=functools.partial(context.control.log, in_report=context.handler == HANDLER)
     )
+    finishes = _finishes(command.env)
     try:
-        with as_script(context, command, payload, masker) as (complete, deleted):
+        with as_script(context, command, payload, masker, finishes=finishes) as (complete, deleted):
             ended = supervise(
                 complete,
                 context.control,
@@ -170,7 +172,6 @@ def run_shell(
         output.add(f"\n[tocsin: {deletion_note(deleted)}]\n".encode())
     process = ended.process
     is_clean = process.exit_code == 0 and ended.interrupted is None
-    finishes = command.env.get(FINISHES_ON_DRAIN, "").lower() in ("1", "true")
     if is_clean and (finishes or ended.signalled_by is None):
         remaining = {
             "left_running": process.left_running,
@@ -222,9 +223,10 @@ def _prepare(
         variable: policy.secrets.get(namespace_of(context), name)
         for variable, name in payload.secret_env.items()
     }
+    env = environment(context, payload, inherited | secrets)
     command = Command(
-        argv=arguments(payload, is_listing=is_listing),
-        env=environment(context, payload, inherited | secrets),
+        argv=arguments(payload, is_listing=is_listing, finishes=_finishes(env) and not is_listing),
+        env=env,
         cwd=payload.cwd or directory_or_root(inherited["HOME"]),
         grace=kill_grace if payload.kill_grace_s is None else payload.kill_grace_s,
         background=payload.background,
@@ -232,6 +234,10 @@ def _prepare(
     )
     values = [*secrets.values(), *secret_values({**inherited, **payload.env})]
     return command, LogMasker(values, urls=True)
+
+
+def _finishes(env: Mapping[str, str]) -> bool:
+    return env.get(FINISHES_ON_DRAIN, "").lower() in ("1", "true")
 
 
 def _name(process: ProcessExit) -> tuple[str, str]:
