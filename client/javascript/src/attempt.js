@@ -2,12 +2,15 @@
 'use strict';
 
 const { AsyncLocalStorage } = require('node:async_hooks');
+const { subscribe } = require('node:diagnostics_channel');
 const { setImmediate: nextTurn } = require('node:timers/promises');
 const { now, toMillis } = require('./clock.js');
 const { formatLine, parse } = require('./json.js');
 const { describe, failure, returned } = require('./outcomes.js');
 const { StopSignal } = require('./stop-signal.js');
+const { Subprocesses } = require('./subprocesses.js');
 
+/** @import { ChildProcess } from 'node:child_process' */
 /** @import { Context, Handler } from './types.js' */
 /** @import { Lease__Output as Lease } from '#proto/Lease' */
 /** @import { Outcome } from './outcomes.js' */
@@ -25,6 +28,10 @@ const UNFINISHED =
  * @type {AsyncLocalStorage<Attempt | undefined>}
  */
 const currentAttempt = new AsyncLocalStorage();
+
+subscribe('child_process', (message) => {
+  currentAttempt.getStore()?.subprocesses.add(/** @type {{ process: ChildProcess }} */ (message).process);
+});
 
 /**
  * Calls a function whenever a property is read.
@@ -64,6 +71,7 @@ class Attempt {
   faultAt = Infinity;
   /** Ends `execute` without waiting for the handler. Only for a process that is about to exit. */
   giveUp = () => {};
+  subprocesses = new Subprocesses();
   #isFinished = false;
   #hasReadTime = false;
   #hasReadPeriod = false;
@@ -98,6 +106,8 @@ class Attempt {
       this.#call(handler).then(resolve);
     });
     await nextTurn(); // Node.js reports a rejection that the handler left behind only now.
+    // The report lets the retry start.
+    if (this.stopped && (this.fault || !outcome.result)) await this.subprocesses.end();
     if (this.fault) return this.#failure(this.fault);
     const ignoredPeriod = outcome.result && this.#hasReadTime && !this.#hasReadPeriod;
     return ignoredPeriod ? { ...outcome, ignored_period: true } : outcome;
@@ -118,6 +128,7 @@ class Attempt {
   abort(outcome) {
     this.stopped = outcome;
     this.#stoppedAt = now();
+    this.subprocesses.trace();
     currentAttempt.run(this, () => this.#stop.abort(this.#stopMessage));
   }
 
@@ -152,7 +163,8 @@ class Attempt {
   #returned(result) {
     if (!this.stopped || this.fault) return returned(result);
     const { error } = this.stopped;
-    if (this.#stop.isSeen && !this.#isFinished) {
+    const isSeen = this.#stop.isSeen || this.subprocesses.wereSignalled;
+    if (isSeen && !this.#isFinished) {
       return error?.kind ? failure(error.kind, `${error.message}: ${UNFINISHED}`) : this.stopped;
     }
     const outcome = returned(result);

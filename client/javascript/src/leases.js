@@ -131,6 +131,8 @@ class Leases {
     attempt.isLost = true;
     attempt.stuckAt = now() + STUCK_AFTER_MS;
     this.stop(attempt, failure(this.#isDraining ? 'draining' : 'lease-lost', 'the lease has ended'));
+    // Without a lease, the retry no longer waits for the handler to end.
+    if (this.#running.has(attempt)) attempt.subprocesses.end();
   }
 
   /**
@@ -160,6 +162,11 @@ class Leases {
     this.#held.clear();
     this.#applied = new WeakSet();
     for (const attempt of this.#running) this.lose(attempt);
+  }
+
+  /** Resolves when the subprocesses of the abandoned handlers have ended. */
+  async endSubprocesses() {
+    await Promise.all([...this.#running].map((each) => each.subprocesses.end()));
   }
 
   drain() {

@@ -85,6 +85,7 @@ class Worker {
       this.#leases.abandon();
       this.#uploader.close();
       endCapture?.();
+      await this.#leases.endSubprocesses();
     }
   }
 
