@@ -11,6 +11,7 @@ class Mistake(StrEnum):
 
     AFTER_EACH = "after-each"
     DECORATOR = "decorator"
+    EARLY_READER = "early-reader"
     EMPTY_COMMAND = "empty-command"
     EMPTY_VARIABLE = "empty-variable"
     FIXED_DATE = "fixed-date"

@@ -172,7 +172,7 @@ def ignores_line(members: dict[str, Any]) -> bool:
     """Whether a `#!` line names a program or an option that the command does not run with."""
     if members.get("shebang") or not (wanted := interpreter(members["command"])):
         return False
-    used = _words(members)
+    used = runner_words(members)
     return _name(program(wanted)) != _name(program(used)) or not _flags(wanted) <= _flags(used)
 
 
@@ -183,7 +183,7 @@ def passes_comment(members: dict[str, Any]) -> bool:
 
 def runner(members: dict[str, Any]) -> str:
     """The name of the program that runs a command, such as `sh`."""
-    return _name(program(_words(members)))
+    return _name(program(runner_words(members)))
 
 
 def has_late_line(members: dict[str, Any]) -> bool:
@@ -213,7 +213,8 @@ def _has_crlf(text: str) -> bool:
     return text.partition("\n")[0].endswith("\r")
 
 
-def _words(members: dict[str, Any]) -> list[str]:
+def runner_words(members: dict[str, Any]) -> list[str]:
+    """The program that runs a command, and its options."""
     if members.get("shell") == STRICT_SHELL:
         return ["/bin/bash", "-eo", "pipefail"]  # on nearly every host
     named = interpreter(members["command"]) if members.get("shebang") else []

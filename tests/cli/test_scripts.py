@@ -1,6 +1,7 @@
 """Storing scripts: which interpreter a job gets, and the warnings about its command."""
 
 import json
+import re
 import shlex
 import uuid
 from dataclasses import replace
@@ -119,6 +120,25 @@ async def test_a_triggers_variables_keep_the_interpreter(team):
     ("command", "shell", "expected"),
     [
         ("cd /data\nrm -r old", None, None),
+        ("cd /data\nrm -r old", "/bin/sh", None),
+        ("#!/usr/bin/env bash\ncd /data\nrm -r old", None, "several lines"),
+        ("#!/bin/sh\nset -u\ngrep -e a b\nrm b", None, "several lines"),
+        ("#!/bin/sh\n# set -e\ncat <<EOF\na\nEOF\nrm b", None, "several lines"),
+        ("#!/bin/sh\nset +e\ncd /data\nrm -r old", None, None),
+        ("#!/bin/bash\nset -u -o errexit\ncd /data\nrm -r old", None, None),
+        ("#!/usr/bin/env -S bash -eu\ncd /data\nrm -r old", None, None),
+        ("#!/bin/sh\n# tidy\ncd /data &&\n  rm -r \\\n  old\n", None, None),
+        ("#!/bin/sh\ncat <<EOF\na\nb\nEOF\n", None, None),
+        ("dump shop | gzip > shop.gz", None, None),
+        ("#!/bin/bash -e\ndump shop | gzip > shop.gz", None, "pipefail"),
+        ("#!/bin/bash\nset -eo pipefail\ndump shop | gzip > shop.gz", None, None),
+        ("#!/bin/sh\ntest -f a.gz || gzip a", None, None),
+        ("export TOKEN=$(cat token)", None, "export NAME=$value"),
+        ('cd /; export A=1 URL="https://`cat host`/"', None, "export NAME=$value"),
+        ('#!/bin/bash -e\nf() { local -r a="$(ls)"; }', None, "local NAME=$value"),
+        ("value=$(cat token); export TOKEN=$value", None, None),
+        ("export A=$((1 + 2)) B='$(ls)'; echo export C=$(ls)", None, None),
+        ("export TOKEN=$(cat token)", "/bin/sh", None),
         ("psql -v ON_ERROR_STOP=1 <<EOF\nselect 1;\nEOF", None, None),
         ("#!/usr/bin/env python3\nimport os\nos.sync()", None, None),
         ("#!/bin/bash -e\ntrue", "/bin/bash", "#! line is ignored"),
@@ -254,3 +274,53 @@ async def test_error_kinds_do_not_keep_a_post_from_repeating(team, options, is_w
     create = "job create a --url https://example.com --non-retryable request-timed-out"
     found = warnings(team.tocsin(f"{create} {options}"))
     assert ["max_attempts: 1" in each for each in found] == [True] * is_warned
+
+
+@pytest.mark.parametrize(
+    ("keys", "is_refused"),
+    [
+        ({"command": "dump | tee copy | head -1"}, True),
+        ({"command": "if dump | tee -a copy | cut -f1 | egrep -iq a; then b; fi"}, True),
+        ({"command": "a=$(dump | tee copy | sed -n '1{p;q}')"}, True),
+        ({"command": "dump | tee copy | awk '{ print; exit }'"}, True),
+        ({"command": "a", "parts_command": "dump | tee copy | grep -m9 a"}, True),
+        ({"command": "dump | tee copy | head -1", "shell": "/bin/sh"}, False),
+        ({"command": "#!/bin/bash\ndump | tee copy | head -1"}, False),
+        ({"command": "if zcat log.gz | grep -q a; then b; fi; dump | head -1 | tee copy"}, False),
+        ({"command": 'echo "$a" | tee copy | grep -q a; printf a | tee copy | head -1'}, False),
+        ({"command": "dump | tee copy | grep a; dump | tee copy | head -n -1"}, False),
+        ({"command": "dump | tee copy | sort | head -1"}, False),
+        ({"command": "dump | tee /dev/stderr | head -1; dump | tee -p copy | head -1"}, False),
+        ({"command": "echo 'dump | tee copy | head -1'"}, False),
+    ],
+)
+async def test_only_a_reader_that_cuts_off_a_tee_is_refused(team, keys, is_refused):
+    result = team.tocsin("job apply -f -", json.dumps({"job": "a", **keys}), int(is_refused))
+    assert ("tocsin.intended=early-reader" in result.stderr) is is_refused
+
+
+@pytest.mark.parametrize("is_whole", [True, False])
+async def test_a_cut_off_tee_works_once_it_is_rewritten_as_advised(team, tmp_path, is_whole):
+    def job(tee):
+        command = f"if seq 100000 | {tee} | grep -qx 7; then touch found; fi"
+        return json.dumps({"job": "a", "command": command, "cwd": str(tmp_path)})
+
+    refusal = team.tocsin("job apply -f -", job("tee copy"), 1).stderr
+    addition, replacement = re.findall("`(.+?)`", refusal)
+    tee = f"tee copy {addition}" if is_whole else replacement.replace("FILE", "copy")
+    assert not warnings(team.tocsin("job apply -f -", job(tee)))
+    assert await outcome(team) == "SUCCEEDED"
+    assert (tmp_path / "found").exists()
+    assert (tmp_path / "copy").read_text().endswith("\n100000\n") is is_whole
+
+
+async def test_doctor_names_a_stored_command_that_cuts_off_a_tee(team, tmp_path):
+    for name, command in {"a": "seq 2 | tee copy | head -1", "b": "seq 2 | head -1"}.items():
+        payload = ShellPayload(command, cwd=str(tmp_path)).to_json_bytes()
+        await store_as_an_older_client(team.client, payload, name)
+    (group,) = await team.client.list_warnings(kinds=shebangs.KINDS)
+    assert (group.kind, list(group.jobs)) == ("early_reader", ["default/a"])
+    team.tocsin("job update a --env A=1")
+    assert await outcome(team) == "SUCCEEDED"
+    report = " ".join(team.tocsin("doctor --team", 8).stdout.split())
+    assert re.search(r"pipe tee into .*default/a", report)

@@ -2,7 +2,7 @@
 
 The signal reaches every process of a command. A shell that dies of it hides the exit code of the
 program that it waits for. A shell that ignores it would take a killed step for one that merely
-failed, as in `if ./check` or `./bill $(./list)`, and could exit with 0 without having done its work.
+failed, as in `if ./check` or `./bill $(./list)`, and could exit with 0 with its work undone.
 
 So every shell and subshell gets a trap, which runs when its current program has ended. The script
 continues if that program exited with 0, and otherwise ends.

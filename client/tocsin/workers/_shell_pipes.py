@@ -15,14 +15,15 @@ from collections.abc import Iterator
 from tocsin.workers._shell_syntax import Command, Script, Wrapper
 
 # These programs read all of their input, so a pipe into them is left as it is written.
-FILTERS = frozenset(
-    "base64 bzip2 cat cut gzip logger lz4 md5sum pigz sha1sum sha256sum sha512sum sort tac tail "
-    "tee tr ts uniq wc xz zstd".split()
-)
+FILTERS = frozenset({
+    "base64", "bzip2", "cat", "cut", "gzip", "logger", "lz4", "md5sum", "pigz", "sha1sum",
+    "sha256sum", "sha512sum", "sort", "tac", "tail", "tee", "tr", "ts", "uniq", "wc", "xz", "zstd",
+})  # fmt: skip
 # These programs die of SIGPIPE when they are cut off, so their status shows it.
-_KILLED_BY_SIGPIPE = frozenset(
-    "cat cut echo grep head ls printf sed seq sort tail tee tr uniq yes zcat".split()
-)
+_KILLED_BY_SIGPIPE = frozenset({
+    "cat", "cut", "echo", "grep", "head", "ls", "printf", "sed", "seq", "sort", "tail", "tee", "tr",
+    "uniq", "yes", "zcat",
+})  # fmt: skip
 # These watch their output in order to exit with its reader, which a relay would hide from them.
 _FOLLOWS = re.compile(r"\b(?:tail|journalctl)\b[^|;&\n]{0,200} (?:-\w*[fF]|--follow)")
 # A wrapper would change what these show.
@@ -65,6 +66,7 @@ _STOPS_EARLY = {
     "awk": r"(?:(?!END).)*\bexit\b",
     "read": "",
 }
+_READ_BEFORE_WRITING = ("sort", "tac", "wc")
 _NO_FILES = ("/dev/stderr", "/dev/null", "/dev/tty", "/dev/fd/2")
 DISCARD_REST = "| (cat || cat >/dev/null)"
 
@@ -87,7 +89,10 @@ def definitions(*, is_bash: bool, is_listing: bool) -> str:
 
 
 def writer_wrappers(text: str, script: Script, *, is_bash: bool) -> Iterator[Wrapper]:
-    """Wraps each command whose output may not be read to its end."""
+    """Puts each command whose output may not be read to its end in two subshells.
+
+    The inner one may die of SIGPIPE or set traps of its own. The outer one corrects its status.
+    """
     has_follower = bool(_FOLLOWS.search(text))
     for pipeline in script.pipelines:
         readers = [index for index, each in enumerate(pipeline) if each.program not in FILTERS]
@@ -99,8 +104,8 @@ def writer_wrappers(text: str, script: Script, *, is_bash: bool) -> Iterator[Wra
             needs_relay = is_bash and writer.program not in _KILLED_BY_SIGPIPE and not may_follow
             function = "_tocsin_relayed" if needs_relay else "_tocsin_writer"
             has_stderr = re.compile(r"(?:\s|\\\n)*\|&").match(text, writer.span.end)
-            closing = " ) 2>&1 )" if has_stderr else " ) )"
-            yield Wrapper(writer.span, f" ( {setup(function)}( ", closing)
+            yield Wrapper(writer.span, " ( ", " )")
+            yield Wrapper(writer.span, f"{setup(function)}( ", " ) 2>&1" if has_stderr else " )")
 
 
 def shows_shell_state(text: str) -> bool:
@@ -115,7 +120,9 @@ def cuts_off_tee(script: Script) -> bool:
             if is_at_risk and _stops_early(command):
                 return True
             # A compound command may read the rest, as DISCARD_REST does.
-            is_at_risk = _must_finish(command, pipeline) or (is_at_risk and bool(command.words))
+            if not command.words or command.program in _READ_BEFORE_WRITING:
+                is_at_risk = False
+            is_at_risk |= _must_finish(command, pipeline)
     return False
 
 

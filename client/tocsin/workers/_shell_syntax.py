@@ -129,10 +129,10 @@ class _Reader:
         return found
 
     def _accept(self, *tokens: str) -> bool:
-        if (token := self._peek()) not in tokens:
+        if (symbol := self._peek()) not in tokens:
             return False
-        self.at += len(token)
-        if token == "\n":
+        self.at += len(symbol)
+        if symbol == "\n":
             self._here_documents()
         return True
 
@@ -157,9 +157,9 @@ class _Reader:
 
     def _commands(self, ends: Collection[str]) -> None:
         """Reads up to one of the tokens in `ends`."""
-        while (token := self._peek()) not in ends:
+        while (symbol := self._peek()) not in ends:
             if self._accept("\n", ";", "&"):
-                self._script.has_background |= token == "&"
+                self._script.has_background |= symbol == "&"
                 continue
             self._pipeline()
             while self._accept("&&", "||"):
@@ -172,10 +172,10 @@ class _Reader:
 
     def _pipeline(self) -> None:
         is_negated = False
-        while (token := self._peek()) in ("!", "time"):
-            self._accept(token)
+        while (symbol := self._peek()) in ("!", "time"):
+            self._accept(symbol)
             self._accept("-p")
-            is_negated |= token == "!"
+            is_negated |= symbol == "!"
         commands = [self._command()]
         while self._accept("|", "|&"):
             self._line_breaks()

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from tocsin import _scripts
+from tocsin.workers import _shell_pipes, _shell_syntax
 
 _EXPANSION = r"\\.|`|\$\(\((?:[^()]|\([^()]*\))*\)\)|\$\(|\$\{[^{}\"'`$]*\}?|\$\w+\.?"
 _IN_TEXT = re.compile(rf"{_EXPANSION}|[^\\`$\"]+|.", re.S)
@@ -75,6 +76,19 @@ _STOP_VARIABLE = "ON_ERROR_STOP"
 _SET_STATEMENT = (
     r"""(?:['";]|<<[^\n]{1,80}\n)\s{0,40}"""
     r"(?:SET \w|(?i:set (?:role |time zone |(?:local |session )?[\w.]{1,80}(?: ?=| to ))))"
+)
+
+_ERREXIT = r"(?<!\S)(-[a-zA-Z]*e[a-zA-Z]*|errexit)(?!\S)"
+_SET = r"(?<![\w-])set[ \t]+[-+][-+\w \t]{1,80}"
+_INTO_COMPRESSOR = r"[^|]\|\s{0,3}(/usr)?(/bin/)?(gzip|pigz|bzip2|xz|zstd|lz4)\b"
+_DECLARED_OUTPUT = (
+    _START + r"(export|local|declare|typeset|readonly) (?:[^;&|(`\n]{0,200} )?"
+    r"""\w+=[^\s;&|(`]{0,200}(?:\$\((?!\()|`)"""
+)
+# The advice has none of the command's own text, which may hold a password.
+TEE_FIX = (
+    f"to write the whole file, put `{_shell_pipes.DISCARD_REST}` after tee's arguments; if a part "
+    "is enough, write `(tee FILE || true)`"
 )
 
 
@@ -147,6 +161,60 @@ def listing_of(members: dict[str, Any]) -> dict[str, Any] | None:
     if not isinstance(listing := members.get("parts_command"), str):
         return None
     return members | {"command": listing, "shebang": _scripts.shebang_for(listing)}
+
+
+def hidden_failures(members: dict[str, Any]) -> Iterator[str]:
+    """Describes the ways in which a shell script can succeed although one of its steps fails."""
+    if not _scripts.SHELLS.fullmatch(_scripts.runner(members)):
+        return
+    text = members["command"][: _scripts.EXAMINED_CHARS_MAX]
+    code, options = _code(text), _scripts.runner_words(members)
+    stops = any(re.search(_ERREXIT, each) for each in (*options, *re.findall(_SET, code)))
+    # A job that names its `shell` has chosen these options, but a pasted script may not have.
+    if _scripts.names_program(text):
+        if not stops and "set +e" not in code and _has_several_lines(code):
+            yield (
+                "its command has several lines and continues after one fails, so the run can still "
+                "succeed; put set -e before the first command, or set +e if that is intended"
+            )
+        checks_pipes = re.search("pipefail|PIPESTATUS", " ".join([text, *options]))
+        if not checks_pipes and re.search(_INTO_COMPRESSOR, code):
+            yield (
+                "its command pipes into a compressor, and so succeeds even if the program before "
+                "it fails; remove its #! line, or use bash with set -o pipefail"
+            )
+    if stops and (found := re.search(_DECLARED_OUTPUT, code, re.M)):
+        yield (
+            f"its command has {found[1]} NAME=$(...), which continues even if the program in it "
+            f"fails; write value=$(...); {found[1]} NAME=$value"
+        )
+
+
+def _has_several_lines(code: str) -> bool:
+    lines = [line for line in map(str.strip, code.split("\n")) if line]
+    return any(not line.endswith(("&&", "|")) for line in lines[:-1])
+
+
+def tee_problem(members: dict[str, Any]) -> str:
+    """The problem if the default shell would let a reader cut off a `tee`, or else "".
+
+    The worker cannot excuse that writer, whose file is incomplete. Nor can it let it finish,
+    because its input may be endless.
+    """
+    scripts = {}
+    if members.get("shell") == _scripts.STRICT_SHELL:
+        scripts["command"] = members["command"]
+    if (listing := listing_of(members)) is not None and not listing["shebang"]:
+        scripts["parts_command"] = listing["command"]
+    for key, whole in scripts.items():
+        text = whole[: _scripts.EXAMINED_CHARS_MAX]
+        if "tee" in text and _shell_pipes.cuts_off_tee(_shell_syntax.parse(text)):
+            return (
+                f"its {key} pipes tee into a program that stops reading early, such as head or "
+                "grep -q, so large input leaves tee's file incomplete and fails the pipe; "
+                + TEE_FIX
+            )
+    return ""
 
 
 def psql_problem(members: dict[str, Any]) -> str:

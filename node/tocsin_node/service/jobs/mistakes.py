@@ -8,7 +8,12 @@ from collections.abc import Iterator
 from tocsin import _scripts
 from tocsin._mistakes import Mistake
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
-from tocsin.workers.shell_mistakes import ONLY_COMMENTS, has_only_comments, psql_problem
+from tocsin.workers.shell_mistakes import (
+    ONLY_COMMENTS,
+    has_only_comments,
+    psql_problem,
+    tee_problem,
+)
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import Condition, Job, JobSpec
 from tocsin_node.core.rules.by_request import edits
@@ -18,6 +23,7 @@ from tocsin_node.core.store.state import State
 PAYLOAD_BYTES_MAX = 16 * 1024  # largest HTTP payload that is parsed, on the event loop
 _FIELDS = {
     Mistake.AFTER_EACH: "job.after",
+    Mistake.EARLY_READER: "job.payload",
     Mistake.EMPTY_COMMAND: "job.payload",
     Mistake.LINE_ENDS: "job.payload",
     Mistake.PAUSED: "job.start_paused",
@@ -98,6 +104,8 @@ def _of_definition(spec: JobSpec) -> Iterator[tuple[Mistake, str]]:
             "of a word; convert them to Unix line ends"
         )
         yield Mistake.LINE_ENDS, problem
+    if members is not None and (problem := tee_problem(members)):
+        yield Mistake.EARLY_READER, problem
     # An imported job keeps the behaviour of its source, and gets a warning from script_review.
     problem = psql_problem(members) if members is not None else ""
     if problem and not _scripts.is_imported(dict(spec.labels)):

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from tocsin import _scripts
 from tocsin.workers.shell_mistakes import (
     ONLY_COMMENTS,
+    hidden_failures,
     listing_of,
     mistakes,
     prints_set_tag,
@@ -44,6 +45,7 @@ def warnings(spec: JobSpec, before: JobSpec | None) -> Iterator[str]:
     if not (_scripts.ignores_line(members) or _scripts.has_late_line(members)):
         found = (each for each in mistakes(members) if each is not ONLY_COMMENTS)  # see mistakes.py
         yield from (f"{each.message}; {each.fix}" for each in found)
+        yield from hidden_failures(members)
     if _scripts.is_imported(dict(spec.labels)) and (problem := psql_problem(members)):
         yield problem  # For any other job, it is a mistake.
     if (listing := listing_of(members)) is not None and prints_set_tag(listing):

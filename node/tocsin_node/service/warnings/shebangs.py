@@ -5,12 +5,16 @@ from hashlib import blake2b
 
 from tocsin import _scripts
 from tocsin.diagnostics import Advice
-from tocsin.workers.shell_mistakes import mistakes
+from tocsin.workers.shell_mistakes import TEE_FIX, mistakes, tee_problem
 from tocsin_node.core.store.state import State
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.warnings.risk import Risk
 
 _WORDING = {
+    "early_reader": (
+        "jobs{} pipe tee into a program that stops reading early, which fails on large input",
+        TEE_FIX,
+    ),
     "ignored_shebang": (
         "the #! line of jobs{} is ignored, because they are stored with a shell",
         "apply each again without shell; if no file or application defines it, run: "
@@ -67,6 +71,8 @@ class Scripts:
 def _kind(payload: bytes) -> str:
     if (members := _scripts.read(payload)) is None:
         return ""
+    if tee_problem(members):
+        return "early_reader"
     if _scripts.ignores_line(members):
         return "ignored_shebang"
     if _scripts.passes_comment(members):
