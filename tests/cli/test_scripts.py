@@ -322,5 +322,5 @@ async def test_doctor_names_a_stored_command_that_cuts_off_a_tee(team, tmp_path)
     assert (group.kind, list(group.jobs)) == ("early_reader", ["default/a"])
     team.tocsin("job update a --env A=1")
     assert await outcome(team) == "SUCCEEDED"
-    report = " ".join(team.tocsin("doctor --team", 8).stdout.split())
+    report = " ".join(team.tocsin("doctor --team").stdout.split())
     assert re.search(r"pipe tee into .*default/a", report)
