@@ -1546,8 +1546,8 @@ class SetupWarning(_message.Message):
     """`unwatched`: no active subscription watches these jobs, which have undone work.
     `blocked_unwatched`: these subscriptions get failures of jobs for which none sends `blocked`.
     `short_lease`: the lease is under 5 minutes, and a kept attempt lasted 5 minutes or more.
-    `ignored_shebang`, `unusable_shebang`, `bash_syntax`, `only_comments` or `own_location`: a script
-    does not run as it would in a terminal.
+    `ignored_shebang`, `unusable_shebang`, `bash_syntax`, `only_comments`, `own_location` or
+    `early_reader`: a script does not run as it would in a terminal.
     `outdated_defaults`: see `Job.outdated_defaults`.
     `past_retention`: undone work keeps its data, although it is older than `limits.run_retention`.
     `single_host`: see `GetJobResponse.single_host`. Later releases may add kinds.

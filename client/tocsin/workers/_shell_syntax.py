@@ -23,6 +23,7 @@ _ORDINARY = re.compile(r"\\.|\$\$|[^\\'\"`$(){}]+|.", re.S)
 _BACKQUOTED = re.compile(r"`((?:[^`\\]|\\.)*)`", re.S)
 _EMPTY_PARENTHESES = re.compile(r"[ \t]*\([ \t]*\)")
 _OPERATORS = {"", "\n", ";", ";;", ";&", ";;&", "&", "&&", "|", "||", "|&", "(", ")"}
+_OPENERS = {"(", "{", "if", "while", "until", "for", "select", "case", "[[", "function"}
 _RESERVED = {"then", "elif", "else", "fi", "do", "done", "esac", "}", "!", "coproc"}
 
 
@@ -92,7 +93,8 @@ def wrapped(text: str, wrappers: Iterable[Wrapper]) -> str:
     for number, ((start, end), before, after) in enumerate(wrappers):
         insertions.append((start, 1, -end, number, before))
         insertions.append((end, 0, -start, -number, after))
-    pieces, at = [], 0
+    pieces: list[str] = []
+    at = 0
     for position, *_, addition in sorted(insertions):
         pieces += text[at:position], addition
         at = position
@@ -207,6 +209,8 @@ class _Reader:
 
     def _compound(self) -> bool:
         """Reads a compound command, if one starts here."""
+        if self._peek() not in _OPENERS:
+            return False
         if self._text.startswith("((", self.at):
             self._arithmetic()
         elif self._accept("("):
@@ -224,12 +228,11 @@ class _Reader:
             self._case()
         elif self._accept("[["):
             self._test()
-        elif self._accept("function"):
+        else:
+            self._expect("function")
             self._word()
             self._skip(_EMPTY_PARENTHESES)
             self.at = self._function_body()
-        else:
-            return False
         return True
 
     def _function_body(self) -> int:

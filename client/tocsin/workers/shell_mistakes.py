@@ -206,15 +206,19 @@ def tee_problem(members: dict[str, Any]) -> str:
         scripts["command"] = members["command"]
     if (listing := listing_of(members)) is not None and not listing["shebang"]:
         scripts["parts_command"] = listing["command"]
-    for key, whole in scripts.items():
-        text = whole[: _scripts.EXAMINED_CHARS_MAX]
-        if "tee" in text and _shell_pipes.cuts_off_tee(_shell_syntax.parse(text)):
+    for key, text in scripts.items():
+        if _cuts_off_tee(text[: _scripts.EXAMINED_CHARS_MAX]):
             return (
                 f"its {key} pipes tee into a program that stops reading early, such as head or "
                 "grep -q, so large input leaves tee's file incomplete and fails the pipe; "
                 + TEE_FIX
             )
     return ""
+
+
+@functools.lru_cache(maxsize=64)
+def _cuts_off_tee(text: str) -> bool:
+    return "tee" in text and "|" in text and _shell_pipes.cuts_off_tee(_shell_syntax.parse(text))
 
 
 def psql_problem(members: dict[str, Any]) -> str:
