@@ -48,6 +48,7 @@ class Work:
         gives_params: its trigger set a parameter, which the job must then have.
         may_lack_result: the upstream job may have forgotten the success that it follows.
         is_refused: the function cannot take its arguments.
+        is_replaced: its run now has the input of a later trigger.
     """
 
     job: str
@@ -59,6 +60,7 @@ class Work:
     line: str = ""
     is_for_now: bool = False
     is_refused: bool = False
+    is_replaced: bool = False
     may_lack_result: bool = False
     gives_params: bool = False
     ignores_pause: bool = False
@@ -180,6 +182,7 @@ class Model:
             if not work.key or earlier.key != work.key or earlier.state is not State.OWED:
                 continue
             is_same_run = has_replaced and earlier.run == work.run
+            earlier.is_replaced = is_same_run
             if is_same_run and (earlier.due > self._now or earlier.is_for_now or work.is_for_now):
                 earlier.state = State.DECIDED
             elif is_per_key:
@@ -300,7 +303,7 @@ class Model:
         for row in (row for row in rows if row.kind == "held"):
             if self.has_rolled_back and row.reason == ROLLED_BACK_LIST:
                 continue
-            for work in self.of(row.job):
+            for work in (each for each in self.of(row.job) if not each.is_replaced):
                 if self.shows(row, work) and not (work.gives_params and not self.release.currency):
                     self._report(1, f"{work} is held, although its job can take its input")
 

@@ -5,7 +5,7 @@ import pytest
 from tests.product_sim.rules import races
 from tests.product_sim.rules.simulation import play
 
-FAILED_ONCE = 11, 49, 70, 118, 149, 160, 193, 1036, 10151, 20404, 30273
+FAILED_ONCE = 11, 49, 70, 118, 149, 160, 193, 1036, 10151, 20404, 30273, 40157
 
 
 @pytest.mark.parametrize("seed", [*range(10), *FAILED_ONCE])
