@@ -126,7 +126,7 @@ def test_both_spellings_of_the_crontab_import_give_one_plan(tocsin: Tocsin, tmp_
     arguments = (str(tmp_path / "tab"), "--dry-run", "--offline", "--tz", "UTC")
     result = tocsin("import", "crontab", *arguments)
     assert result.exit_code == 0
-    assert "default/tab-echo-hi" in result.stdout
+    assert "default/tab-echo-a7db4f" in result.stdout
     assert result.stdout == tocsin("crontab", "import", *arguments).stdout
 
 

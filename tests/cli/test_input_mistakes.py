@@ -1,11 +1,11 @@
 """Input files that do not mean what their author thinks."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from tests.support.cli import make_job
 from tocsin._specs.job_documents import KEYS, read_what_is_good
 from tocsin._specs.job_guesses import GUESSES
 from tocsin.errors import Unavailable
@@ -138,19 +138,16 @@ def imported(tocsin, text):
 
 def test_similar_crontab_lines_get_names_that_differ_and_keep_them(tocsin, client):
     names = imported(tocsin, SCRIPTS)
-    assert [name[:-9] for name in names] == [
-        "default/ann-php-mail.php",
-        "default/ann-php-stock.php",
-    ]
+    assert names == ["default/ann-php-75e861", "default/ann-php-75e861-2"]
     assert imported(tocsin, SCRIPTS.splitlines(keepends=True)[0]) == names[:1]
     assert list(client.jobs) == names[:1]
 
 
 def test_a_crontab_job_of_an_earlier_import_keeps_its_name(tocsin, client):
     (first,) = imported(tocsin, SCRIPTS.splitlines(keepends=True)[0])
-    assert first.startswith("default/ann-php-srv-www-public-html-")
+    assert first == "default/ann-php-75e861"
     assert imported(tocsin, SCRIPTS)[0] == first
-    client.jobs[first] = make_job(first)  # without its label
+    client.jobs[first] = replace(client.jobs[first], labels={})
     assert imported(tocsin, SCRIPTS)[0] == first
 
 
