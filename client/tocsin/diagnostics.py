@@ -132,7 +132,8 @@ class SetupWarning:
         kind: `unwatched` (no subscription watches their undone work), `blocked_unwatched`
             (subscriptions that leave out `blocked`), `short_lease`, `ignored_shebang`,
             `unusable_shebang`, `bash_syntax`, `only_comments`, `own_location`, `early_reader`,
-            `outdated_defaults`, `single_host` or `past_retention`. Later releases may add kinds.
+            `all_excluded` (by calendars), `outdated_defaults`, `single_host` or `past_retention`.
+            Later releases may add kinds.
         subject: The host for `single_host`, and otherwise the namespace.
         message: A description of the risk.
         advice: What to do.

@@ -236,6 +236,8 @@ def test_recovery_page(page):
 @follows("docs/guide/celery.md")
 def test_celery_page(page, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(ROOT / ".tools/celery"), prepend=os.pathsep)
+    # Celery needs its own libraries, so the commands cannot run in this process.
+    monkeypatch.setattr("tests.docs.reader._NEEDS_SHELL", re.compile(""))
     page.finish()
 
 

@@ -703,7 +703,8 @@ class Job(_message.Message):
     @_builtins.property
     def lease_duration(self) -> _duration_pb2.Duration:
         """How long a lease lasts without a heartbeat, 1 second to 1 hour. Default: the cluster's
-        `leases.default`, which defaults to 30 seconds.
+        `leases.default`, which defaults to 30 seconds. For the handler `kubernetes`, it is at least long
+        enough to outlast a dead worker's pod.
         """
 
     @_builtins.property
@@ -1548,6 +1549,7 @@ class SetupWarning(_message.Message):
     `short_lease`: the lease is under 5 minutes, and a kept attempt lasted 5 minutes or more.
     `ignored_shebang`, `unusable_shebang`, `bash_syntax`, `only_comments`, `own_location` or
     `early_reader`: a script does not run as it would in a terminal.
+    `all_excluded`: the job's calendars exclude all of its times.
     `outdated_defaults`: see `Job.outdated_defaults`.
     `past_retention`: undone work keeps its data, although it is older than `limits.run_retention`.
     `single_host`: see `GetJobResponse.single_host`. Later releases may add kinds.
