@@ -30,6 +30,7 @@ from tocsin_node.raft.errors import OutcomeUnknown, RaftError
 from tocsin_node.runtime import gc_tuning
 from tocsin_node.runtime.alarms import Alarms
 from tocsin_node.runtime.gathering import Gathering
+from tocsin_node.runtime.room import Room
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.schedule import keep_rules
@@ -178,7 +179,7 @@ class Replica:
         self._listeners: list[Listener] = []
         self._derivations: list[Derivation] = []
         self._resending: dict[Listener, asyncio.Task[None]] = {}
-        self._heavy = asyncio.Lock()  # held while a part of a heavy batch is in flight
+        self._heavy = Room()  # for the parts of heavy batches in flight
         self.listener_errors = 0  # number of exceptions raised by listeners
         # log index at which a listener failed its resend, by name
         self.failing: dict[str, int] = {}
@@ -436,7 +437,7 @@ class Replica:
     async def _propose_in_parts(
         self, batch: splitting.Batch, timeout: float, reserved: bool
     ) -> list[Result]:
-        """Keeps heavy parts in separate log entries. The timeout applies to each part."""
+        """Keeps heavy parts from adding up in one log entry. The timeout applies to each part."""
         results: list[Result] = []
         term = self.state.term
 
@@ -451,7 +452,8 @@ class Replica:
                 raise
 
         for part in splitting.split(self.state, batch):
-            async with self._heavy:
+            share = splitting.share_of_entry(self.state, part)
+            async with self._heavy.taking(share, limit=splitting.PART_RUNS):
                 for cancel in splitting.cancellations(self.state, part, self.clock.now_ms()):
                     await propose([cancel])
                 results += await propose(part)

@@ -3,6 +3,7 @@
 The tests count Python calls, so the machine's load does not change their results.
 """
 
+import asyncio
 import cProfile
 import pstats
 from contextlib import contextmanager
@@ -16,9 +17,9 @@ from tocsin import AsyncClient, Permanent, Trigger, Worker
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2
 from tocsin_node import replica
-from tocsin_node.core.command import CancelRuns, RequestKey
+from tocsin_node.core.command import CancelRuns, Complete, RequestKey
 from tocsin_node.core.rules.by_request import dismissing
-from tocsin_node.core.rules.resources import eviction
+from tocsin_node.core.rules.resources import eviction, splitting
 from tocsin_node.planning import undone as reader
 from tocsin_node.service.jobs import _dismissals
 from tocsin_node.service.problems import undone
@@ -146,6 +147,33 @@ async def test_a_dismissal_does_not_search_for_the_repairs_that_end_meanwhile(mo
         await client.resume_job("post")
         await cluster.advance("1s")
         assert len(calls) == 20
+
+
+async def test_the_failures_of_many_workers_are_proposed_together_within_a_bound(monkeypatch):
+    in_flight, counts = [], []
+    propose = replica.Replica._propose
+
+    async def slowly(self, batch, *arguments):
+        """Whatever is in flight at one time can share a log entry."""
+        failures = [one for one in batch if isinstance(one, Complete)]
+        in_flight.extend(failures)
+        counts.append(len(in_flight))
+        await asyncio.sleep(0.01)
+        results = await propose(self, batch, *arguments)
+        for one in failures:
+            in_flight.remove(one)
+        return results
+
+    async with Cluster.embedded(patience=600) as cluster:
+        client, calls = AsyncClient(cluster._pool(), timeout=600), []
+        await client.apply_job("post", handler="post", overlap="allow", params={"account": {}})
+        for _ in range(12):
+            await cluster.serve(failing_worker(calls, slots=5))
+        monkeypatch.setattr(replica.Replica, "_propose", slowly)
+        await client.trigger_many([Trigger("post", params={"account": "a"})] * 60)
+        await cluster.advance("5s")
+        assert len(await client.list_undone("default/post")) == 60
+    assert 5 < max(counts) <= splitting.PART_RUNS // splitting.RUNS_PER_LISTED_END
 
 
 async def held_keys(cluster, count):
