@@ -1,5 +1,7 @@
 """Many failures are listed as a count for each cause, with their arguments."""
 
+import asyncio
+
 import pytest
 
 from tests.support.team import Team
@@ -115,6 +117,23 @@ async def test_counts_follow_each_change_and_read_a_message_once(shop, monkeypat
     monkeypatch.setattr(by_cause._Tally, "_read", lambda *given: reads.append(1) or read(*given))
     assert await causes(shop) == [("order * has no address", 6), ("out of stock", 1)]
     assert len(reads) == 1
+
+
+async def test_a_request_that_runs_out_of_time_leaves_its_work_to_the_next(shop, monkeypatch):
+    await fail(shop, orders(range(8)))
+    reads, read = [], by_cause._Tally._read
+
+    def interrupted(tally, run):
+        reads.append(run.name)
+        if len(reads) == 6:
+            raise asyncio.CancelledError
+        return read(tally, run)
+
+    monkeypatch.setattr(by_cause._Tally, "_read", interrupted)
+    with pytest.raises(asyncio.CancelledError):
+        await shop.client.list_undone(group_above=5)
+    assert await causes(shop) == [("order * has no address", 8)]
+    assert len(reads) == 8 + 1
 
 
 async def test_rare_causes_are_counted_together(shop):

@@ -9,8 +9,9 @@ only the patterns are remembered. They never reach a response, because retention
 their messages since.
 """
 
+import asyncio
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from heapq import nlargest
 from typing import NamedTuple
@@ -137,9 +138,7 @@ class Grouping:
         state, caller = self._state, self._caller
         if not self._above or loud_count(state, job.name) <= self._above:
             return None
-        tally = _Tally(state, caller.operates(job.name), self._patterns.of(job.name))
-        await self._pace.run(tally.add_job(job, caller))
-        self._patterns.keep(job.name, tally.known)
+        tally = await self._tally(job.name, lambda tally: tally.add_job(job, caller))
         if tally.row_count <= self._above:
             return None
         fix = _advice_for(state, job.name, tally.first_rows)
@@ -155,10 +154,21 @@ class Grouping:
             work.by_cause.CopyFrom(summary.causes)
             work.ClearField("since_time")
         elif row.kind in (Kind.FAILED, Kind.FAILING) and 0 < self._above < row.part_count:
-            tally = _Tally(self._state, self._caller.operates(row.job), self._patterns.of(row.run))
-            await self._pace.run(tally.add_row(row))
-            self._patterns.keep(row.run, tally.known)
+            tally = await self._tally(row.run, lambda tally: tally.add_row(row))
             work.by_cause.CopyFrom(await tally.causes(self._pace))
+
+    async def _tally(self, name: str, steps: Callable[[_Tally], Iterator[None]]) -> _Tally:
+        """Counts the failures of a job or a parent."""
+        earlier = self._patterns.of(name)
+        tally = _Tally(self._state, self._caller.operates(name), earlier)
+        try:
+            await self._pace.run(steps(tally))
+        except asyncio.CancelledError:
+            # Otherwise a list that takes longer than its callers' deadline would never be read.
+            self._patterns.keep(name, earlier | tally.known)
+            raise
+        self._patterns.keep(name, tally.known)
+        return tally
 
 
 def _advice_for(state: State, job: str, rows: list[Row]) -> Advice:
@@ -237,7 +247,9 @@ class _Tally:
 
     def _read(self, run: Run) -> _Known:
         kind, line = _error_of(run)
-        cause = _Cause(kind, pattern_of(line), pattern_of(line, _run_input.words(run)))
+        pattern = pattern_of(line)
+        own_words = {word for word in _run_input.words(run) if word and word in pattern}
+        cause = _Cause(kind, pattern, pattern_of(line, own_words) if own_words else pattern)
         return _Known(run.stage.revision, self._shared.setdefault(cause, cause), hash(line))
 
     async def causes(self, pace: TimeSlice) -> job_pb2.FailureCauses:
@@ -253,10 +265,14 @@ class _Tally:
             key = cause.kind, pattern if self._sees_errors else ""
             merged.setdefault(key, _Group(group.line_hash, group.pattern)).absorb(group)
             await pace.pause_if_expired()
-        largest = nlargest(CAUSES_SHOWN, merged, key=lambda key: merged[key].size)
+        largest: list[tuple[str, str]] = []
+        total = 0
+        async for keys in pace.parts(merged):
+            largest = nlargest(CAUSES_SHOWN, [*largest, *keys], key=lambda key: merged[key].size)
+            total += sum(merged[key].size for key in keys)
         response = job_pb2.FailureCauses(other_cause_count=len(merged) - len(largest))
-        response.causes.extend(self._message(key[0], merged.pop(key)) for key in largest)
-        response.other_count = sum(group.size for group in merged.values())
+        response.causes.extend(self._message(key[0], merged[key]) for key in largest)
+        response.other_count = total - sum(merged[key].size for key in largest)
         return response
 
     def _message(self, kind: str, group: _Group) -> job_pb2.FailureCause:

@@ -16,7 +16,7 @@ LINE_CHARS_MAX = 200
 _WORD = re.compile(r"\w+(?:[-.@+]\w+)*")
 _ID = re.compile(
     r"""
-    .*[\d@].*                                 # 17, 1.5s, INV-2041, ana@example.com
+    [^\d@]*+[\d@].*                           # 17, 1.5s, INV-2041, ana@example.com
     | [a-fA-F]{8,}(?:-[a-fA-F]+)*             # a hexadecimal ID that happens to have no digit
     | [a-z]+_(?=(?:[a-z]*[A-Z]){3})[a-zA-Z]+  # cus_NffrFeUfNVxHib
     """,
@@ -34,7 +34,8 @@ def line_of(message: str) -> str:
 def pattern_of(line: str, own_words: Container[str] = ()) -> str:
     """Replaces the IDs and numbers in a line, and the words that are the run's own input."""
 
-    def replaced(word: re.Match[str]) -> str:
-        return WILDCARD if word[0] in own_words or _ID.fullmatch(word[0]) else word[0]
+    def replaced(found: re.Match[str]) -> str:
+        word = found[0]
+        return WILDCARD if word in own_words or _ID.fullmatch(word) else word
 
     return _WORD.sub(replaced, line)
