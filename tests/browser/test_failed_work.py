@@ -108,7 +108,7 @@ async def test_failed_times_and_triggers_are_repaired_together(site, page, inspe
     site.failing.clear()
     await page.goto(site.url)
     await inspect("undone-many")
-    await click("All entries of default/ingest", "link")
+    await click("List each one", "link")
     await expect(page.locator("#undone .entry")).to_have_count(7)
     site.started.clear()
     await page.locator("#heading").get_by_role("button", name="Repair").click()
