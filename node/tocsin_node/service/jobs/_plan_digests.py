@@ -22,7 +22,7 @@ class PlanDigest:
         self._sum += int.from_bytes(hashed.digest())
 
     def __str__(self) -> str:
-        return (self._sum % 256**DIGEST_BYTES).to_bytes(DIGEST_BYTES).hex()
+        return (self._sum % (1 << 8 * DIGEST_BYTES)).to_bytes(DIGEST_BYTES).hex()
 
     def require(self, expected: str) -> None:
         """Raises PLAN_CHANGED, unless `expected` is this digest or empty."""
