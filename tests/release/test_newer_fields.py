@@ -31,6 +31,9 @@ EXEMPT: dict[str, str] = {
         "TriggerJobRequest.default_shell TriggerJobLaterRequest.default_shell "
         "TriggerJobsRequest.Trigger.default_shell"
     ),
+    "A repair must work during an upgrade, and only a leader that checks a digest returns one": (
+        "RepairUndoneRequest.plan_digest DismissFailuresRequest.plan_digest"
+    ),
     "Output only": "Job.holds_triggers",
 }
 
