@@ -152,7 +152,7 @@ async def test_calendars_and_subscriptions_follow_roles(web):
         for word in ("hooks.example.com", "DeleteCalendar", "Send a test"):
             assert (word in text) is shown, (role, word)
         await text_of(web, "/calendars/blue/noon", status=403, token=token)
-        assert "red/report" not in await text_of(web, "/runs?q=confidential", token=token)
+        assert ("red/report" in await text_of(web, "/runs?q=confidential", token=token)) is shown
 
 
 async def test_a_subscription_shows_its_options_and_why_it_is_blocked(web):
