@@ -6,6 +6,7 @@ from dataclasses import replace
 from datetime import date, timedelta
 from zoneinfo import ZoneInfo
 
+from tests.product_sim.rules import screens
 from tests.product_sim.rules.handlers import BAD_INPUT
 from tests.product_sim.rules.model import DAY, State, Work
 from tests.product_sim.rules.releases import (
@@ -212,6 +213,9 @@ def pause_or_resume(sim, rng):
 
 
 def repair(sim, rng):
+    screens.check_causes(sim)
+    if sim.shown_repair is not None:
+        screens.confirm_repair(sim, sim.shown_repair)
     selection = rng.choice((f"{TEAM}/", f"{TEAM}/", f"{TEAM}/ --gap"))
     sim.command(f"job repair {selection} --yes --no-wait", codes=REPAIRED)
 

@@ -14,7 +14,7 @@ from dataclasses import replace
 from datetime import UTC, date, datetime, timedelta
 
 from tests.product_sim import site
-from tests.product_sim.rules import actions, races, releases
+from tests.product_sim.rules import actions, races, releases, screens
 from tests.product_sim.rules.handlers import TeamWorker
 from tests.product_sim.rules.model import DAY, ROLLED_BACK_LIST, Model, State
 from tests.product_sim.rules.releases import CALENDAR, PING, QUEUE, REMIND, TEAM
@@ -75,6 +75,7 @@ class Play(simulation.Simulation):
         self.refused = set()  # the triggers that the cluster did not accept
         self.call_counts = Counter()
         self.repeated_days = set()
+        self.shown_repair = None  # the plan in a dialog that is still open
         self._rules = rules
         self._orders = itertools.count(1)
         self._hangs = []
@@ -392,6 +393,9 @@ class Play(simulation.Simulation):
             hours, ends_hangs = rng.choice((1, 1, 4, 11, 24)), rng.random() < 0.6
             self.note(f"-- {action.__name__}")
             action(self, rng)
+            if actions.repair in self.steps:
+                self.rest()
+                self.shown_repair = screens.open_repair_dialog(self)
             self.wait(hours)
             if ends_hangs:
                 self.end_hangs()
