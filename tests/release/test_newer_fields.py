@@ -34,6 +34,7 @@ EXEMPT: dict[str, str] = {
     "A repair must work during an upgrade, and only a leader that checks a digest returns one": (
         "RepairUndoneRequest.plan_digest DismissFailuresRequest.plan_digest"
     ),
+    "An older leader returns each row, so the list is only longer": "ListUndoneRequest.group_above",
     "Output only": "Job.holds_triggers",
 }
 

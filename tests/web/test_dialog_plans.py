@@ -33,7 +33,7 @@ async def test_a_failure_beyond_the_listed_steps_changes_the_digest(failed, monk
 
     async def confirmation():
         plan = await call(failed, rpc, body | {"validateOnly": True})
-        return body | {"planDigest": plan["planDigest"], "requestId": "mine"}
+        return body | {"planDigest": plan.get("plan", plan)["planDigest"], "requestId": "mine"}
 
     outdated = await confirmation()
     await failed.run("ingest")

@@ -1,13 +1,14 @@
 """Shows what a destructive command will do, and asks before it does."""
 
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 import click
 
 from tocsin._losses import Losses, losses_json
 from tocsin.cli import _output
 from tocsin.cli._options import Settings
+from tocsin.errors import Conflict
 lazy from tocsin.client import Client
 lazy from tocsin.types import ArchiveReach
 
@@ -30,10 +31,11 @@ def review(
     warnings: Iterable[str] = (),
     required: bool = False,
     losses: Losses | None = None,
-) -> None:
+) -> bool:
     """Prints the plan on stderr, and ends the command if the user declines it.
 
-    An empty plan needs no answer, so a repeated command does not ask again.
+    An empty plan needs no answer, so a repeated command does not ask again. Returns whether a
+    person has confirmed the plan.
 
     Args:
         required: Without a terminal, fail unless `yes` is set. The default is to continue, for
@@ -42,16 +44,29 @@ def review(
     """
     lines = [f"plan: {step}" for step in steps]
     if not lines:
-        return
+        return False
     for line in (*lines, *(f"warning: {text}" for text in warnings)):
         _output.note(line)
     if yes:
-        return
+        return False
     question = f"Apply this plan, which deletes {losses}?" if str(losses or "") else QUESTION
     if on_terminal():
         click.confirm(question, abort=True, err=True)
-    elif required:
+        return True
+    if required:
         _output.confirm(question, refusal="nothing was changed: pass --yes to apply this plan")
+    return required
+
+
+def until_unchanged[T](review_and_apply: Callable[[], T]) -> T:
+    """Asks again whenever the leader refuses a plan that has changed while the user read it."""
+    while True:
+        try:
+            return review_and_apply()
+        except Conflict as error:
+            if error.reason != "PLAN_CHANGED":
+                raise
+        _output.note("the plan has changed since it was shown; if it keeps changing, pass --yes")
 
 
 def require_kept_history(client: Client, lost: Mapping[str, Losses]) -> None:

@@ -23,6 +23,7 @@ class RepairCalls(ServiceCalls):
         gap: bool = False,
         relist: bool = False,
         validate_only: bool = False,
+        plan_digest: str = "",
         request_id: str | None = None,
     ) -> RepairPlan:
         """Starts to finish the undone work of a job or namespace, and returns the plan.
@@ -47,8 +48,10 @@ class RepairCalls(ServiceCalls):
             relist: Make each run list its parts again, and leave out the names that have succeeded.
                 With `run`, this also takes a failed or cancelled run that is not listed as undone.
             validate_only: Return the plan without changing anything.
+            plan_digest: That of such a plan, to repair only if the plan is still the same.
 
         Raises:
+            Conflict: The plan has changed since `plan_digest`.
             NotFound: The job does not exist, or the namespace has none.
             InvalidArgument: The period begins in the future, or has more than 10,000 jobs or
                 100,000 times without a success.
@@ -68,6 +71,7 @@ class RepairCalls(ServiceCalls):
             gap=gap,
             relist=relist,
             validate_only=validate_only,
+            plan_digest=plan_digest,
             request_id=request_id_or_new(request_id),
         )
         for job, (first, last) in (job_periods or {}).items():
@@ -91,6 +95,7 @@ class RepairCalls(ServiceCalls):
         to_time: datetime | None = None,
         note: str = "",
         validate_only: bool = False,
+        plan_digest: str = "",
         request_id: str | None = None,
     ) -> Dismissed:
         """Writes off a job's undone work, so that it is no longer listed and will not run.
@@ -104,8 +109,10 @@ class RepairCalls(ServiceCalls):
             from_time, to_time: Nominal times, both inclusive. Default: all up to now.
             note: The reason, which everyone who may view the job can read. At most 256 characters.
             validate_only: Return what would be dismissed, without changing anything.
+            plan_digest: That of such a dry run, to dismiss only if the work is still the same.
 
         Raises:
+            Conflict: The work has changed since `plan_digest`.
             NotFound: The job does not exist.
 
         Example:
@@ -121,6 +128,7 @@ class RepairCalls(ServiceCalls):
             part=part,
             note=note,
             validate_only=validate_only,
+            plan_digest=plan_digest,
         )
         await self._require_fields(request)
         done = await self._pool.call(lambda s: s.jobs.DismissFailures, request, within=self.timeout)
@@ -130,6 +138,7 @@ class RepairCalls(ServiceCalls):
             dismissals=dismissals,
             dismissed_count=done.dismissed_count or len(dismissals),
             repeated=done.repeated,
+            plan_digest=done.plan_digest,
         )
 
     async def dismiss_failures(

@@ -56,6 +56,7 @@ class RepairPlan:
         to_time: The end of the period, if the repair has one.
         backoff_count: The number of runs and parts that wait after a failed attempt, and whose next
             attempt it starts at once. They are not counted in `run_count`.
+        plan_digest: Identifies all the work that it starts or stops, also beyond `steps`.
     """
 
     parent: str
@@ -71,6 +72,7 @@ class RepairPlan:
     repeated: bool = False
     to_time: datetime | None = None
     backoff_count: int = 0
+    plan_digest: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -115,9 +117,11 @@ class Dismissed:
         dismissals: The first 1,000 entries that were dismissed.
         dismissed_count: The number of entries. 0 if nothing was left to dismiss.
         repeated: An earlier try of this request has dismissed the work, and no entry is reported.
+        plan_digest: After a dry run, it identifies all the entries, also beyond `dismissals`.
     """
 
     job: Job
     dismissals: tuple[Dismissal, ...] = ()
     dismissed_count: int = 0
     repeated: bool = False
+    plan_digest: str = ""

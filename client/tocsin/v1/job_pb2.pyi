@@ -5545,9 +5545,6 @@ class RepairUndoneResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PLAN_FIELD_NUMBER: _builtins.int
-    PLAN_DIGEST_FIELD_NUMBER: _builtins.int
-    plan_digest: _builtins.str
-    """Identifies all the work that the plan starts or stops, also beyond its listed steps."""
     @_builtins.property
     def plan(self) -> Global___RepairPlan:
         """The undone work before this call changed anything."""
@@ -5556,11 +5553,10 @@ class RepairUndoneResponse(_message.Message):
         self,
         *,
         plan: Global___RepairPlan | None = ...,
-        plan_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan", "plan_digest", b"plan_digest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5585,6 +5581,7 @@ class RepairPlan(_message.Message):
     REPEATED_FIELD_NUMBER: _builtins.int
     TO_TIME_FIELD_NUMBER: _builtins.int
     BACKOFF_COUNT_FIELD_NUMBER: _builtins.int
+    PLAN_DIGEST_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """The job or namespace of the request."""
     step_count: _builtins.int
@@ -5605,6 +5602,8 @@ class RepairPlan(_message.Message):
     """The number of runs and parts that wait after a failed attempt, and whose next attempt it starts
     at once. They have no entry of their own, and are not counted in `run_count`.
     """
+    plan_digest: _builtins.str
+    """Identifies all the work that it starts or stops, also beyond `steps`."""
     @_builtins.property
     def steps(self) -> _containers.RepeatedCompositeFieldContainer[Global___RepairStep]:
         """The first 200 entries, by job. Those that are left alone come last."""
@@ -5637,10 +5636,11 @@ class RepairPlan(_message.Message):
         repeated: _builtins.bool = ...,
         to_time: _timestamp_pb2.Timestamp | None = ...,
         backoff_count: _builtins.int = ...,
+        plan_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backoff_count", b"backoff_count", "complete", b"complete", "followers", b"followers", "in_progress", b"in_progress", "notes", b"notes", "parent", b"parent", "part_count", b"part_count", "repeated", b"repeated", "run_count", b"run_count", "step_count", b"step_count", "steps", b"steps", "stop_count", b"stop_count", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backoff_count", b"backoff_count", "complete", b"complete", "followers", b"followers", "in_progress", b"in_progress", "notes", b"notes", "parent", b"parent", "part_count", b"part_count", "plan_digest", b"plan_digest", "repeated", b"repeated", "run_count", b"run_count", "step_count", b"step_count", "steps", b"steps", "stop_count", b"stop_count", "to_time", b"to_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

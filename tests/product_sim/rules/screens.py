@@ -16,7 +16,7 @@ def open_repair_dialog(sim):
 
 def confirm_repair(sim, shown):
     try:
-        done = _repair(sim, plan_digest=shown.plan_digest)
+        done = _repair(sim, plan_digest=shown.plan.plan_digest)
     except Conflict as error:
         if error.reason != "PLAN_CHANGED":
             raise

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from itertools import islice
+from itertools import chain, islice
 from typing import NamedTuple
 
 import click
@@ -61,18 +61,17 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
         survey = functools.partial(request, validate_only=True)
         if from_time is not None:
             _periods.note_midnight(to_time, found.to_time)
-        # A script needs no --yes, unless there is something to check first.
-        is_risky = gap or bool(found.notes)
-        _plan.review(
-            _plan_lines(found, gap=gap), yes=yes or dry_run, warnings=found.notes, required=is_risky
-        )
-        for note in () if _has_work(found) else found.notes:  # An empty plan is not printed.
-            _output.note(f"warning: {note}")
-        failures = FailedAttempts(datetime.now(UTC))
-        started = found
-        if _has_work(found) and not dry_run:
-            started = request()
-            found = survey()
+        plans = chain([found], iter(survey, None))
+
+        def review_and_start() -> tuple[RepairPlan, RepairPlan, FailedAttempts]:
+            plan = next(plans)
+            is_confirmed = _review(plan, gap=gap, yes=yes or dry_run)
+            failures = FailedAttempts(datetime.now(UTC))
+            if dry_run or not _has_work(plan):
+                return plan, plan, failures
+            return request(plan_digest=plan.plan_digest if is_confirmed else ""), survey(), failures
+
+        started, found, failures = _plan.until_unchanged(review_and_start)
         if not (dry_run or no_wait):
             jobs = {step.job for step in started.steps if step.action in _TO_DO}
             if started.stop_count and found.in_progress:
@@ -108,6 +107,14 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
     is_under_way = found.in_progress and all(step.action != "refuse" for step in found.steps)
     if not (dry_run or found.complete or is_under_way):
         click.get_current_context().exit(EXIT_INCOMPLETE)
+
+
+def _review(plan: RepairPlan, *, gap: bool, yes: bool) -> bool:
+    for note in () if _has_work(plan) else plan.notes:  # An empty plan is not printed.
+        _output.note(f"warning: {note}")
+    # A script needs no --yes, unless there is something to check first.
+    is_risky = gap or bool(plan.notes)
+    return _plan.review(_plan_lines(plan, gap=gap), yes=yes, warnings=plan.notes, required=is_risky)
 
 
 def _has_work(plan: RepairPlan) -> bool:

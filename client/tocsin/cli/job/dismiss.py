@@ -107,12 +107,15 @@ def dismiss(
             to_time=to_time,
             note=note,
         )
-        if dry_run:
-            done = request(validate_only=True)
-            _review(done, is_named=is_named, yes=True)
-        else:
-            _review(request(validate_only=True), is_named=is_named, yes=yes)
-            done = request()
+
+        def review_and_dismiss() -> Dismissed:
+            plan = request(validate_only=True)
+            is_confirmed = _review(plan, is_named=is_named, yes=yes or dry_run)
+            if dry_run:
+                return plan
+            return request(plan_digest=plan.plan_digest if is_confirmed else "")
+
+        done = _plan.until_unchanged(review_and_dismiss)
         is_empty = not (done.dismissed_count or done.repeated)
         has_succeeded = is_empty and _has_succeeded(client, run, part)
         if part and is_empty and not has_succeeded:
@@ -138,14 +141,14 @@ def dismiss(
     )
 
 
-def _review(plan: Dismissed, *, is_named: bool, yes: bool) -> None:
+def _review(plan: Dismissed, *, is_named: bool, yes: bool) -> bool:
     steps = [_step(plan.job.name, each) for each in plan.dismissals[:ROWS_SHOWN]]
     if more := plan.dismissed_count - len(steps):
         steps.append(f"and {more} more")
     has_begun = any(each.result in _BEGUN for each in plan.dismissals)
     warnings = ["an attempt has already started, and may have had its effect"] * has_begun
     warnings += _unlisted_times(plan.job, is_named=is_named)
-    _plan.review(steps, yes=yes, warnings=[*warnings, *_still_possible(plan)])
+    return _plan.review(steps, yes=yes, warnings=[*warnings, *_still_possible(plan)])
 
 
 def _still_possible(done: Dismissed) -> Sequence[str]:

@@ -32,9 +32,9 @@ class Parts(NamedTuple):
 
 async def repair(view: View, asked: Asked) -> Plan:
     found = await view.call(asked.copy(validate_only=True))
-    parent = found.plan.parent
+    parent, digest = found.plan.parent, found.plan.plan_digest
     summary = _advice.plan_summary(found.plan, gap=asked.request.gap)
-    request = asked.copy(plan_digest="" if asked.accepts_changes else found.plan_digest)
+    request = asked.copy(plan_digest="" if asked.accepts_changes else digest)
 
     def done(answers: Sequence[Any]) -> Outcome:
         if answers[0].plan.repeated:
@@ -43,7 +43,7 @@ async def repair(view: View, asked: Asked) -> Plan:
 
     values = {"plan": found.plan, "summary": summary}
     calls = {parent: request} if summary else {}
-    return Plan("repair", values, calls, done, condition=found.plan_digest)
+    return Plan("repair", values, calls, done, condition=digest)
 
 
 async def dismiss(view: View, asked: Asked) -> Plan:
