@@ -88,6 +88,12 @@ text=$(cat log); echo "$text" | tee copy | grep -q ERROR && echo yes
 for name in log log; do cat $name; done | head -1
 while read -r line; do echo "$line"; done < log | head -1
 { echo title; cat log; } | head -2
+: > out; for day in 1 2 3; do cat log; echo $day >> out; done | head -1; cat out
+: > out; for day in 1 2; do ./careful; echo $day >> out; done | head -1; cat out
+: > out; send() { ./rows; echo sent >> out; }; send | head -1; cat out
+: > out; (cat log; cat log; echo sent >> out) | head -1; cat out
+: > out; show() { ./rows; }; { show; echo sent >> out; } | head -1; cat out
+while true; do cat log; echo; done | head -1
 (cd .; cat log) | head -1
 case a in a|b) cat log | head -1;; *) echo no;; esac
 kind=$(case a in (b) echo no;; a|c) cat log | head -1;; esac); echo $kind
@@ -153,6 +159,9 @@ first=$(cat missing | head -1)
 { false; echo on; } | head -1
 show() { false; echo on; }; show | head -1
 for name in missing log; do cat $name; done | head -1
+{ cat log; cat missing; true; } | head -1
+send() { ./rows; (exit 3); true; }; send | head -1
+{ (cat log; false); true; } | head -1
 ./late-failure | head -1 || exit 9
 yes | tee copy | head -1
 """)
@@ -214,6 +223,16 @@ def test_a_step_that_really_fails_stops_the_script(folder, step):
     with pytest.raises(tocsin.AttemptFailed, match=r"^exit code") as failure:
         run(f"{step}\necho reached", cwd=folder)
     assert "reached" not in str(failure.value)
+
+
+def test_an_endless_loop_ends_with_the_step_that_is_cut_off(folder):
+    script = "while :; do cat log; done | head -1"
+    assert result(default_shell(script), folder) == (0, "ERROR: bad header\n")
+
+
+def test_a_substitution_after_a_step_that_is_cut_off_ignores_a_failure(folder):
+    script = '{ cat log; echo "$(false; echo sent)" > out; } | head -0; cat out'
+    assert result(default_shell(script), folder) == (0, "sent\n")
 
 
 def test_a_condition_sees_a_real_failure(folder):

@@ -26,6 +26,7 @@ _IGNORING = "trap '' TERM; "
 # These programs ignore the signal, so that they pass on the last output of their writer.
 _OUTLASTING = FILTERS | {"awk", "grep", "jq", "sed"}
 _ONLY_INPUT = re.compile(r"""0?<\s*(?:"[^"]*"|'[^']*'|\$\([^)]*\)|[^\s"'])++""")
+_OUTPUT_SUBSTITUTION = re.compile(r">\(\s*")
 _TRAPPED = {"TERM", "SIGTERM", "15", "USR2", "SIGUSR2"}
 
 
@@ -39,13 +40,16 @@ def can_follow(script: Script) -> bool:
 
 def with_traps(text: str, script: Script, writers: list[Wrapper]) -> list[Wrapper]:
     """The wrappers that set the trap in each subshell, including those of `writers`."""
-    piped = [each for pipeline in script.pipelines if pipeline[1:] for each in pipeline]
-    readers = (each for pipeline in script.pipelines for each in pipeline[1:])
+    readers = [each for pipeline in script.pipelines for each in pipeline[1:]]
+    # The first command of `>(...)` reads a pipe too, as in `exec > >(tee log)`.
+    starts = {found.end() for found in _OUTPUT_SUBSTITUTION.finditer(text)}
+    readers += (pipeline[0] for pipeline in script.pipelines if pipeline[0].span.start in starts)
     outlasting = {each.span for each in readers if each.program in _OUTLASTING}
+    piped = {each.span for pipeline in script.pipelines if pipeline[1:] for each in pipeline}
     wrappers = [Wrapper(span, f" {_IN_SUBSHELL}") for span in script.subshells]
     # In braces, the trap sees the status of a pipeline before `!` inverts it.
     wrappers += (Wrapper(span, "{ ", "; }") for span in script.negated)
-    for span in (each.span for each in piped):
+    for span in piped | outlasting:
         if span in outlasting:
             wrappers.append(Wrapper(span, f"( {_IGNORING}", " )"))
         else:

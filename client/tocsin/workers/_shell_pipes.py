@@ -26,6 +26,9 @@ _KILLED_BY_SIGPIPE = frozenset({
 })  # fmt: skip
 # These watch their output in order to exit with its reader, which a relay would hide from them.
 _FOLLOWS = re.compile(r"\b(?:tail|journalctl)\b[^|;&\n]{0,200} (?:-\w*[fF]|--follow)")
+# Only `set -e` may be able to end such a loop.
+_ENDLESS = re.compile(r"\b(?:while\s+(?::|true\b|sleep\b)|until\s+false\b)")
+_FUNCTION = re.compile(r"(?<![\w.:-])([\w.:-]++) ?\(\)|\bfunction +([\w.:-]+)")
 # A wrapper would change what these show.
 _SHELL_STATE = re.compile(r"\$\{?[!_](?!\w)|PIPESTATUS|^(?:jobs|trap)\b")
 
@@ -52,6 +55,28 @@ _tocsin_relayed() {
     );
   fi;
   return $1;
+};
+"""
+# In plain Bash, a loop or function continues after a step that is cut off. `set -e` would end it
+# there, and the excuse would hide its undone work. So this trap takes over from `set -e`. It passes
+# over the step that is cut off, its repetitions and any that dies of SIGPIPE. After another
+# failure it withdraws the excuse. Like `set -e`, it ignores `$(...)`, whose pipe has a reader.
+_STEPS = """
+_tocsin_stepwise() {
+  set -- $?; _tocsin_relayed; _tocsin_cut=; _tocsin_excuser=${BASHPID-};
+  if ((BASH_VERSINFO >= 4)); then
+    trap 'set -- $?; trap - EXIT; exit $(($1 ? $1 : 1))' USR1;
+    trap '{ _tocsin_step $? "${PIPESTATUS[*]}" "$LINENO"; } 3>&2 2>/dev/null' ERR;
+  fi;
+  return $1;
+};
+_tocsin_step() {
+  _tocsin_failed "$2" "$3";
+  if [[ -p /dev/fd/1 ]] && ! read -t 0 <&1; then return 0; fi;
+  if [[ $- = *e* && -p /dev/fd/1 ]]; then _tocsin_cut=$BASH_COMMAND; set +e;
+  elif [[ $_tocsin_cut && $1 != 141 && $BASH_COMMAND != "$_tocsin_cut" ]]; then
+    kill -s USR1 $_tocsin_excuser; exit $1;
+  fi;
 };
 """
 # A writer's failure reaches the script's ERR trap through its pipeline, and must not do so twice.
@@ -84,7 +109,7 @@ def definitions(*, is_bash: bool, is_listing: bool) -> str:
     if not is_bash:
         text = _WRITER % ":"
     else:
-        text = _WRITER % (_SKIPPING_LEVELS if is_listing else _WITHOUT_TRAP) + _RELAY
+        text = _WRITER % (_SKIPPING_LEVELS if is_listing else _WITHOUT_TRAP) + _RELAY + _STEPS
     return " ".join(text.split()) + " "
 
 
@@ -93,16 +118,23 @@ def writer_wrappers(text: str, script: Script, *, is_bash: bool) -> Iterator[Wra
 
     The inner one may die of SIGPIPE or set traps of its own. The outer one corrects its status.
     """
-    has_follower = bool(_FOLLOWS.search(text))
+    has_follower, has_endless_loop = bool(_FOLLOWS.search(text)), bool(_ENDLESS.search(text))
+    functions = {first or second for first, second in _FUNCTION.findall(text)}
     for pipeline in script.pipelines:
         readers = [index for index, each in enumerate(pipeline) if each.program not in FILTERS]
         for writer in pipeline[: max(readers, default=0)]:
             own_text = text[slice(*writer.span)]
             if shows_shell_state(own_text) or _must_finish(writer, pipeline):
                 continue
-            may_follow = _FOLLOWS.search(own_text) or (has_follower and _is_function(writer, text))
-            needs_relay = is_bash and writer.program not in _KILLED_BY_SIGPIPE and not may_follow
-            function = "_tocsin_relayed" if needs_relay else "_tocsin_writer"
+            is_function = writer.program in functions
+            may_follow = _FOLLOWS.search(own_text) or (has_follower and is_function)
+            may_be_endless = _ENDLESS.search(own_text) or (has_endless_loop and is_function)
+            if not is_bash or writer.program in _KILLED_BY_SIGPIPE or may_follow:
+                function = "_tocsin_writer"
+            elif (is_function or not writer.words) and not may_be_endless:
+                function = "_tocsin_stepwise"
+            else:
+                function = "_tocsin_relayed"
             has_stderr = re.compile(r"(?:\s|\\\n)*\|&").match(text, writer.span.end)
             yield Wrapper(writer.span, " ( ", " )")
             yield Wrapper(writer.span, f"{setup(function)}( ", " ) 2>&1" if has_stderr else " )")
@@ -124,11 +156,6 @@ def cuts_off_tee(script: Script) -> bool:
                 is_at_risk = False
             is_at_risk |= _must_finish(command, pipeline)
     return False
-
-
-def _is_function(command: Command, text: str) -> bool:
-    name = re.escape(command.program)
-    return bool(name and re.search(rf"\b{name} ?\(\)|\bfunction {name}\b", text))
 
 
 def _must_finish(command: Command, pipeline: list[Command]) -> bool:

@@ -37,6 +37,7 @@ FINISHING = [
     "./bill <<EOF\ninput\nEOF",
     "#!/bin/bash\n# Bills.\ncd .\n./bill\n",
     "#!/bin/sh\n./bill | cat",
+    "flock --no-fork lock ./bill",
     "trap 'echo billed; exit 0' TERM; out=$(./slow) || true",
 ]
 CUT_SHORT = [
@@ -85,3 +86,15 @@ def test_a_script_does_not_continue_after_a_step_that_was_cut_short(tmp_path, co
     with pytest.raises(tocsin.Draining) as stop:
         drained(command, tmp_path, shell)
     assert "next" not in str(stop.value)
+
+
+@pytest.mark.parametrize("line", ["", "#!/bin/bash\n"], ids=["default", "file"])
+@pytest.mark.parametrize("reader", ["tee -a log", " tee -a log | cat "])
+def test_a_script_that_copies_its_output_to_a_file_can_finish(tmp_path, line, reader):
+    start = f"{line}exec > >({reader}) 2>&1\necho start\nuntil [ -s log ]; do :; done\n"
+    assert "billed\n" in drained(f"{start}./bill", tmp_path, {})["output"]
+    assert (tmp_path / "log").read_text() == "start\nbilled\n"
+    (tmp_path / "started").unlink()
+    with pytest.raises(tocsin.Draining):
+        drained(f"{start}./slow\n: > next", tmp_path, {})
+    assert not (tmp_path / "next").exists()
