@@ -71,6 +71,10 @@ CHOSEN = [
     f"date({TODAY.year}, {TODAY.month}, {TODAY.day})",
     f"'exports/{TODAY}.csv'",
     f"date.fromisoformat('{TODAY}')",
+    f"datetime.strptime('{TODAY:%d/%m/%Y}', '%d/%m/%Y')",
+    f"datetime.strptime('{TODAY:%-d %B %Y}', '%d %B %Y').date()",
+    f"datetime.strptime('{TODAY:%-m/%-d/%y}', '%m/%d/%y').date()",
+    f"date(*({TODAY.year}, {TODAY.month}, {TODAY.day}))",
     "settings.LAUNCH",
     "settings.today()",
     "settings.limit()",
@@ -179,3 +183,18 @@ def test_a_copy_is_refused_only_at_import(load):
     with pytest.raises(ValueError, match=r"args\.day: .* does not change tomorrow"):
         load(declared + copy)
     load(f"{declared}def subscribe():\n    return {copy}\nassert subscribe().payload")
+
+
+@pytest.mark.parametrize(
+    ("value", "advice"),
+    [
+        ("date.today()", 'use params={"when": "today"}'),
+        ("str(day_before())", 'use params={"when": "yesterday"}'),
+        ("day_before(7)", "compute when from it"),
+        ("date.today().year", "compute when from it"),
+        ("f'exports/{date.today()}.csv'", "compute when from it"),
+    ],
+)
+def test_the_advice_keeps_the_meaning_of_the_value(load, client, value, advice):
+    with pytest.raises(SyncError, match=advice):
+        load(f"@worker.job(every='1d')\ndef a(when={value}): ...").sync(client, dry_run=True)

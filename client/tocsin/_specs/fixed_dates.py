@@ -63,7 +63,7 @@ def _mistakes(job: Job, parameters: Parameters, site: Site) -> Iterator[Fault]:
         if defaults.get(name) == text:
             found.append(_of_default(parameters, name))
         if _is_from_clock(text, *found):
-            yield _fault(f"params.{name}", "the default", name)
+            yield _fault(f"params.{name}", "the default", name, text)
     if not starts_by_itself(job):
         return
     args = json.loads(job.payload or b"{}")
@@ -73,7 +73,7 @@ def _mistakes(job: Job, parameters: Parameters, site: Site) -> Iterator[Fault]:
         if name in given or not _may_be_date(text):
             continue
         if _is_from_clock(text, _of_default(parameters, name)):
-            yield _fault("", f"the default of {name}", name)
+            yield _fault("", f"the default of {name}", name, text)
     text = "" if isinstance(job.parts, int) or job.is_listed else _text(job.parts)
     if _may_be_date(text) and _is_from_clock(text, origins.of_option(site, "parts")):
         message = "the names are read from the clock once, and do not change tomorrow"
@@ -96,13 +96,19 @@ def _of_args(args: Mapping[str, object], site: Site) -> Iterator[Fault]:
     for name, value in args.items():
         text = _text(value)
         if _may_be_date(text) and _is_from_clock(text, origins.of_option(site, "args", name)):
-            yield _fault(f"args.{name}", "its value", name)
+            yield _fault(f"args.{name}", "its value", name, text)
 
 
-def _fault(path: str, subject: str, name: str) -> Fault:
+def _fault(path: str, subject: str, name: str, text: str) -> Fault:
+    today = datetime.now().astimezone().date()
+    words = {_text(today): "today", _text(today - timedelta(days=1)): "yesterday"}
+    if text in words:
+        fix = f'use params={{"{name}": "{words[text]}"}}'
+    else:  # The day itself could not replace a year, a path or the start of a week.
+        fix = f'use params={{"day": "today"}}, and compute {name} from it in the function'
     message = (
         f"{subject} is read from the clock once, at import, and does not change tomorrow; for the "
-        f'day of each run, use params={{"{name}": "today"}}'
+        f"day of each run, {fix}"
     )
     return Fault(path, message, mistake=Mistake.FIXED_DATE)
 
@@ -153,9 +159,16 @@ def _has_day(text: str, day: date) -> bool:
 
 
 def _spells(node: ast.AST, day: date) -> bool:
-    """Whether an expression is like `"2027-03-01"` or `date(2027, 3, 1)`."""
-    if isinstance(node, ast.Call):
-        arguments = (*node.args, *(each.value for each in node.keywords))
-        values = {each.value for each in arguments if isinstance(each, ast.Constant)}
-        return {day.year, day.month, day.day} <= values
-    return isinstance(node, ast.Constant) and _has_day(str(node.value), day)
+    """Whether an expression is like `"2027-03-01"`, `"1 March 2027"` or `date(2027, 3, 1)`."""
+    if isinstance(node, ast.Constant):
+        text = str(node.value)
+        if _has_day(text, day) or f"{day:%d%m%Y}" in text or f"{day:%m%d%Y}" in text:
+            return True
+        values: set[object] = set(map(int, re.findall("[0-9]{1,9}", text)))
+        if f"{day:%b}".lower() in text.lower():
+            values.add(day.month)
+    else:
+        parts = ast.iter_child_nodes(node)
+        operands = (each.value if isinstance(each, ast.keyword) else each for each in parts)
+        values = {each.value for each in operands if isinstance(each, ast.Constant)}
+    return {day.month, day.day} <= values and not values.isdisjoint({day.year, day.year % 100})
