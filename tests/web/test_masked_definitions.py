@@ -9,8 +9,8 @@ from click.testing import CliRunner
 from tests.support import url_passwords
 from tests.web.test_failures import site  # noqa: F401
 from tocsin import Job, Param
+from tocsin._job_masking import masked, masked_command
 from tocsin._specs.job_diff import difference_lines, history_lines
-from tocsin._specs.job_masking import masked, masked_command
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.types import JobChange

@@ -5,8 +5,8 @@ from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
 from typing import Any
 
+from tocsin._job_masking import masked, masked_versions
 from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
-from tocsin._specs.job_masking import masked, masked_versions
 from tocsin._specs.job_words import payload_words, with_own_days, words_of
 from tocsin._specs.line_diff import changed_lines
 from tocsin._specs.times import shown_instant

@@ -10,9 +10,9 @@ from typing import Any
 
 import click
 
+from tocsin._job_masking import masked_command
 from tocsin._losses import Losses, losses_json, suffix, total
 from tocsin._scripts import CRONTAB_LABEL
-from tocsin._specs.job_masking import masked_command
 from tocsin.cli import _output
 from tocsin.cli._options import Settings
 from tocsin.crontab import DIFFERENCES_FROM_CRON, Entry, Plan

@@ -13,7 +13,7 @@ from tocsin.cli import _output
 from tocsin.cli._attempts import FailedAttempts, begins, snoozes
 from tocsin.errors import Unavailable, WaitTimeout
 from tocsin.types import Attempt, AttemptDetails, AttemptOutcome, DismissalRecord, Run, RunState
-lazy from tocsin._specs.job_masking import masked_payload
+lazy from tocsin._job_masking import masked_payload
 lazy from tocsin._specs.job_words import input_words
 lazy from tocsin.cli._options import Settings
 lazy from tocsin.client import Client

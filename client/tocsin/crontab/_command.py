@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable, Iterator
 
+from tocsin._job_masking import masked_command
 from tocsin.workers.shell_payload import USER_NAME
 
 # Accounts that are not also the names of common programs.
@@ -55,7 +56,7 @@ def command_warnings(raw: str) -> Iterator[tuple[str, str]]:
     is_cut = _read_percents(raw + " ", 0, stop=True)[1] == end
     if is_cut and (_is_open(command) or command.endswith(" +")):
         yield (
-            f"% ends the command, as in cron, and leaves it incomplete: {command}",
+            f"% ends the command, as in cron, and leaves it incomplete: {masked_command(command)}",
             "write \\% for a percent sign",
         )
     if "\\\\" in command:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from types import MappingProxyType
 
+from tocsin._job_masking import MASK, masked_command
 from tocsin._scripts import PLAIN_SHELL
 from tocsin.crontab._command import command_warnings, likely_user, split_stdin
 from tocsin.crontab._machine import is_zone_name
@@ -191,7 +192,8 @@ class _Reader:
             if isinstance(refusal, Malformed):
                 self.syntax_error = self.syntax_error or f"line {line_number} is malformed"
             self.foreign_lines += not _LIKE_ENTRY.match(content)
-            self.problems.append(Problem(line_number, "refused", refusal.message, refusal.fix))
+            message = masked_command(refusal.message)  # It can quote a word of the command.
+            self.problems.append(Problem(line_number, "refused", message, refusal.fix))
 
     def _warn(self, line_number: int, message: str, fix: str) -> None:
         self.problems.append(Problem(line_number, "warning", message, fix))
@@ -279,9 +281,12 @@ class _Reader:
         if fields[0] == "@reboot":
             options = self._on_start(column.strip(BLANKS), raw_command)
             first = "export the variables, and " if options[0] == "--pass-env" else ""
+            is_masked = masked_command(raw_command) != raw_command
+            restore = f", with the line's own text in place of {MASK}" if is_masked else ""
             raise Refusal(
                 "@reboot is not supported: a cluster has no single boot time",
-                f"{first}add to your worker's options: tocsin worker shell {shlex.join(options)}",
+                f"{first}add to your worker's options{restore}: "
+                f"tocsin worker shell {shlex.join(options)}",
             )
         schedule = checked_schedule(fields, column, raw_command, time_zone)
         user = self._checked_user(column)
@@ -350,7 +355,7 @@ class _Reader:
 
     def _on_start(self, user: str, raw_command: str) -> list[str]:
         """The worker's options that run a line with its user, variables, shell and input."""
-        command, stdin = split_stdin(raw_command)
+        command, stdin = split_stdin(masked_command(raw_command))
         command = _MAIL_OPTION.sub("", command)
         if not command.strip():
             raise Refusal(*NO_COMMAND)

@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 
 from tocsin import _scripts
 from tocsin._imports.job_files import NAME_CHARS_MAX
+from tocsin._job_masking import MASK, masked_command, masked_payload
 from tocsin._specs.job_documents import namespace_of
-from tocsin._specs.job_masking import MASK, masked_command, masked_payload
 from tocsin.cli.doctor._checks import Finding, Level
 from tocsin.crontab._names import Name, prefix_in, program_slug, slugify
 from tocsin.schedule import Cron

@@ -7,8 +7,8 @@ from typing import Any
 
 import click
 
+from tocsin._job_masking import masked, masked_versions
 from tocsin._specs.job_diff import history_lines
-from tocsin._specs.job_masking import masked, masked_versions
 from tocsin._specs.relative_times import parse_past_time
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output

@@ -12,8 +12,8 @@ from starlette.responses import JSONResponse, Response
 from tocsin._convert.job import from_job, to_job
 from tocsin._deploy.owners import edit_warnings
 from tocsin._deploy.past import long_past_warning, past_times
+from tocsin._job_masking import masked_versions
 from tocsin._specs.job_documents import Document, full_name
-from tocsin._specs.job_masking import masked_versions
 from tocsin._specs.job_words import document_of, dumped, name_for_defaults
 from tocsin._specs.line_diff import changed_lines
 from tocsin._transport.retry import new_request_id
