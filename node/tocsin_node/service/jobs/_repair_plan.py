@@ -554,9 +554,18 @@ class JobPlanner:
         """The step for work that has an unfinished run, or that a repair will give one (None)."""
         if (obstacle := self._obstacles.of_run(run)) is not None:
             return Step(row, Action.WAIT, obstacle.why)
-        other = self._run_ahead(run)
+        other = self._run_ahead(run) or self._part_ahead(run)
         why = "it has not finished" if other is None else _advice.waits_for(other.name)
         return Step(row, Action.WAIT, why, is_moving=True)
+
+    def _part_ahead(self, run: Run | None) -> Run | None:
+        """The longest-running part of `run`, once only parts that no repair has started remain."""
+        if run is None or (family := run.stage.family) is None:
+            return None
+        hanging = self._hanging(run.name)
+        if not hanging or len(hanging) < family.unfinished:
+            return None
+        return min(hanging, key=lambda each: each.since_ms).run
 
     def _run_ahead(self, run: Run | None) -> Run | None:
         """The active run that keeps `run` from starting, unless a repair has started that too."""

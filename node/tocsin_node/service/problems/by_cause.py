@@ -111,6 +111,11 @@ def is_grouped(row: Row) -> bool:
     return row.kind is Kind.FAILED and not (row.quiet or row.is_earlier or row.is_running)
 
 
+def _has_failed_parts(row: Row) -> bool:
+    """A part that fails during a repair gets a FAILING row. The others have no cause yet."""
+    return row.kind in (Kind.FAILED, Kind.FAILING) and not row.is_running
+
+
 def is_grouped_trigger(state: State, run: Run) -> bool:
     """`is_grouped` for a triggered run that is its own record, without building its row."""
     return run.stage.state is RunState.FAILED and failed_runs.is_listed(state, run)
@@ -153,7 +158,7 @@ class Grouping:
         if summary is not None and row is summary.row:
             work.by_cause.CopyFrom(summary.causes)
             work.ClearField("since_time")
-        elif row.kind in (Kind.FAILED, Kind.FAILING) and 0 < self._above < row.part_count:
+        elif _has_failed_parts(row) and 0 < self._above < row.part_count:
             tally = await self._tally(row.run, lambda tally: tally.add_row(row))
             work.by_cause.CopyFrom(await tally.causes(self._pace))
 
