@@ -150,6 +150,7 @@ def _family_fields(run: Run) -> list[tuple[str, str | list[str]]]:
         hint = f"; see tocsin run get {run.name}@{LISTING}" if found.start_time else ""
         children = f"not listed{hint}"
     ended_count = found.succeeded_count + found.failed_count + found.cancelled_count
+    ended_count += found.dismissed_count
     fields: list[tuple[str, str | list[str]]] = [
         ("children", children),
         ("failed", _some_of(found.failed, found.failed_count)),
