@@ -1,6 +1,7 @@
 """The leader carries out a confirmed repair or dismissal only while its plan is the same."""
 
 import json
+import re
 from datetime import timedelta
 
 import pytest
@@ -116,6 +117,43 @@ async def test_a_selection_leaves_out_and_names_a_run_that_it_cannot_change(fail
     assert outcome["message"] == "Cancelling 1 run"
     await failed.cluster.advance("2m")
     assert failed.started == ["ingest"]
+
+
+@pytest.mark.parametrize("rpc", ["JobService/ResumeJob", "JobService/PauseJob"])
+async def test_a_dialog_shows_the_note_of_the_pause_that_it_ends_or_replaces(failed, rpc):
+    body = {"name": "default/ingest"}
+    await failed.client.pause_job("ingest", note="mine")
+    shown = await failed.dialog(rpc, body)
+    await failed.client.pause_job("ingest", note="ann: migration")
+    assert "ann: migration" in await failed.confirm(shown, rpc, body)
+
+
+async def test_a_dialog_shows_the_note_of_a_queues_pause(failed):
+    await failed.client.pause_queue("default", note="ann: migration")
+    assert "ann: migration" in await failed.dialog("QueueService/ResumeQueue", {"name": "default"})
+
+
+@pytest.mark.parametrize("is_selected", [False, True])
+@pytest.mark.parametrize("rpc", ["RunService/CancelRuns", "RunService/RetryRuns"])
+async def test_a_dialog_shows_the_arguments_of_its_runs(failed, rpc, is_selected):
+    run = await failed.client.trigger("ingest", args={"order": "ord-1042"}, delay="1d")
+    if rpc.endswith("RetryRuns"):
+        await call(failed, "RunService/CancelRuns", {"names": [run.name]})
+    asked = asking(rpc, {"names": [run.name]})
+    if is_selected:
+        asked = asking(rpc, {}) | {"selected": [run.name]}
+    assert "ord-1042" in await failed.post("/dialog", asked)
+
+
+async def test_the_late_tile_opens_no_timer_that_is_not_due(site):
+    await site.create("ingest", queue="idle", overlap_policy="ALLOW")
+    await site.client.trigger("ingest", key="is-late")
+    await site.client.trigger("ingest", key="for-tomorrow", delay="1d")
+    await site.cluster.advance("10m")
+    link = re.search(r'href="([^"]*)">Late runs<b>1<', await site.page("/"))[1]
+    listed = await site.page(link)
+    assert "is-late" in listed
+    assert "for-tomorrow" not in listed
 
 
 async def call(site, rpc, body, status=200):

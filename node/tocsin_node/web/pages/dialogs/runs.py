@@ -76,7 +76,8 @@ async def _dry_run(view: View, asked: Asked) -> tuple[list[Change], list[str]]:
         (result,) = (await view.call(asked.copy(names=[name], validate_only=True))).results
         if result.status.code:
             return str(result.status.message)
-        return Change((await view.call(run_pb2.GetRunRequest(name=name))).run, result)
+        found = await view.call(run_pb2.GetRunRequest(name=name, with_payload=True))
+        return Change(found.run, result)
 
     found = await asyncio.gather(*map(of_run, asked.selected or asked.request.names))
     changes = [each for each in found if isinstance(each, Change)]
