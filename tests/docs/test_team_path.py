@@ -242,7 +242,9 @@ async def test_one_night_has_both_a_failed_and_a_hung_customer(team, waits):
     team.shop.hanging.add("initech")
     await team.cluster.advance("2027-01-03T00:01:00Z")
     team.shop.hanging.clear()
-    await team.follow((UNDONE[0], "no undone work\n"))
+    listed = await team.follow((UNDONE[0], None))
+    assert "globex  failing: card expired" in listed
+    assert "initech" not in listed
     shown = "...\nfailed           globex\nunfinished       initech\n...\n"
     await team.follow(("tocsin run get bill", shown))
     if waits:
