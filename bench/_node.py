@@ -11,16 +11,18 @@ import gc
 import os
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from tocsin_node.__main__ import main
+from tocsin_node.replica import Replica
 
 FILE = "BENCH_GAPS"  # environment: where the gaps go
 EVERY_S = 0.001
 FLUSH_S = 0.5
-_FIELDS = 5
+_FIELDS = 6
 
 
 @dataclass(frozen=True)
@@ -32,6 +34,7 @@ class Gap:
         wall_s: how long it was.
         loop_cpu_s, node_cpu_s: CPU used meanwhile by the loop's thread, and by the whole process.
         garbage_cpu_s: CPU that collections of garbage used meanwhile, in whatever thread.
+        entry_cpu_s: the most CPU that one log entry took meanwhile, with the leader's listeners.
     """
 
     end_s: float
@@ -39,6 +42,7 @@ class Gap:
     loop_cpu_s: float
     node_cpu_s: float
     garbage_cpu_s: float
+    entry_cpu_s: float
 
 
 def gaps(path: Path, since_s: float) -> Iterator[Gap]:
@@ -58,6 +62,8 @@ class _Probe:
         self._noted = array.array("d")
         self._garbage_cpu_s = self._collecting_since_s = 0.0
         gc.callbacks.append(self._on_collection)
+        self._entry_cpu_s = 0.0
+        self._time_entries()
         self._before = self._now()
         self._flushed_s = self._before[0]
         loop.call_later(EVERY_S, self._turn)
@@ -68,6 +74,17 @@ class _Probe:
         else:
             self._garbage_cpu_s += time.thread_time() - self._collecting_since_s
 
+    def _time_entries(self) -> None:
+        apply = Replica.apply
+
+        def timed(replica: Replica, index: int, stamp_ms: int, payloads: Sequence[bytes]) -> Any:
+            began_s = time.thread_time()
+            results = apply(replica, index, stamp_ms, payloads)
+            self._entry_cpu_s = max(self._entry_cpu_s, time.thread_time() - began_s)
+            return results
+
+        Replica.apply = timed  # type: ignore[method-assign, assignment]
+
     def _now(self) -> tuple[float, float, float, float]:
         return time.monotonic(), time.thread_time(), time.process_time(), self._garbage_cpu_s
 
@@ -76,6 +93,8 @@ class _Probe:
         wall = now[0]
         self._noted.append(wall)
         self._noted.extend(one - other for one, other in zip(now, self._before, strict=True))
+        self._noted.append(self._entry_cpu_s)
+        self._entry_cpu_s = 0.0
         if wall - self._flushed_s > FLUSH_S:
             os.write(self._fd, self._noted.tobytes())
             del self._noted[:]

@@ -43,6 +43,7 @@ class Row:
     to_s: float = 0.0
     leader_ms: int = 0
     follower_ms: int = 0
+    entry_ms: int = 0  # the longest log entry, on any node
     delay_ms: int = 0
     problem: str = ""
 
@@ -84,6 +85,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
     return {
         "rows": len(rows),
         "longest_ms": max(max(row.leader_ms, row.follower_ms) for row in rows),
+        "longest_entry_ms": max(row.entry_ms for row in rows),
         "over_target": sum(max(row.leader_ms, row.follower_ms) > TARGET_MS for row in rows),
         "longest_delay_ms": max(row.delay_ms for row in rows),
         "delays_over_target": sum(row.delay_ms > DELAY_TARGET_MS for row in rows),
@@ -212,8 +214,10 @@ def _read_gaps(cluster: Cluster, rows: list[Row]) -> None:
     for node in cluster.scratch.node_ids:
         long = [gap for gap in _node.gaps(cluster.gaps_file(node), 0) if gap.loop_cpu_s > 0.001]
         for row in rows:
-            during = (gap.loop_cpu_s for gap in long if row.from_s < gap.end_s <= row.to_s)
-            longest_ms = round(1_000 * max(during, default=0))
+            during = [gap for gap in long if row.from_s < gap.end_s <= row.to_s]
+            longest_ms = round(1_000 * max((gap.loop_cpu_s for gap in during), default=0))
+            entry_ms = round(1_000 * max((gap.entry_cpu_s for gap in during), default=0))
+            row.entry_ms = max(row.entry_ms, entry_ms)
             if node == row.leader:
                 row.leader_ms = longest_ms
             else:
@@ -221,9 +225,9 @@ def _read_gaps(cluster: Cluster, rows: list[Row]) -> None:
 
 
 def _print(rows: list[Row]) -> None:
-    print("leader_ms follower_ms delay_ms       kB  message", file=sys.stderr)
+    print("leader_ms follower_ms entry_ms delay_ms       kB  message", file=sys.stderr)
     for row in sorted(rows, key=lambda row: max(row.leader_ms, row.follower_ms)):
-        figures = f"{row.leader_ms:9} {row.follower_ms:11} {row.delay_ms or '':8}"
+        figures = f"{row.leader_ms:9} {row.follower_ms:11} {row.entry_ms:8} {row.delay_ms or '':8}"
         size = f"{row.size_bytes // 1_000:8}"
         print(figures, size, "", row.name, row.problem[:200], file=sys.stderr)
 
