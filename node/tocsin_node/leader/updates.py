@@ -128,7 +128,7 @@ class Updates(LeaderLoop):
         names = chain(
             outdated.unfinished(state, job),
             outdated.unfinished(state, job, children=True),
-            sorted(state.lines.holders.get(job, ())),
+            state.lines.holders.get(job, ()),
         )
         async for part in time_slice.parts(list(names)):
             for name in part:

@@ -16,6 +16,8 @@ from dataclasses import dataclass
 from heapq import nlargest
 from typing import NamedTuple
 
+from msgspec import Struct
+
 from tocsin import _advice
 from tocsin.diagnostics import Advice
 from tocsin.v1 import job_pb2
@@ -46,8 +48,8 @@ class _Cause(NamedTuple):
     own_pattern: str = ""  # also without the words of the run's own input
 
 
-class _Known(NamedTuple):
-    """What was read from one revision of a failed run or part."""
+class _Known(Struct, frozen=True, gc=False):
+    """What was read from one revision of a failed run or part. No collection has to scan it."""
 
     revision: int
     cause: _Cause
