@@ -331,13 +331,15 @@ def test_the_next_worker_finds_what_a_killed_one_left(plane, kubelet, cluster, t
     words += ["--service-account=tocsin-job"]
     guide = (ROOT / "docs/guide/kubernetes.md").read_text()
     job = re.search(r"# report.yaml\n(.*?)```", guide, re.DOTALL)[1]
-    (tmp_path / "report.yaml").write_text(re.sub(r"(?m)^(cron|tz|lease): .*\n", "", job))
+    job = re.sub(r"(?m)^(cron|tz|lease): .*\n", "", job)
+    (tmp_path / "report.yaml").write_text(f"{job}lease: 30s\n")  # The default takes minutes.
     scratch.start("first", words)
     until(lambda: cluster.tocsin("job", "apply", "-f", f"{tmp_path}/report.yaml").returncode == 0)
     with Client(str(scratch.config)) as client:
         finishing, finishing_pod = client.trigger("billing/report"), kubelet.start()
         other = client.get_job("billing/report")
-        client.create_job(type(other)(name="b", handler=other.handler, payload=other.payload))
+        same = {key: getattr(other, key) for key in ("handler", "payload", "lease_duration")}
+        client.create_job(type(other)(name="b", **same))
         lasting, lasting_pod = client.trigger("default/b"), kubelet.start()
         scratch.kill("first")
         kubelet.print(finishing_pod, "done alone\n", "report")
