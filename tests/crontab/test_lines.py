@@ -657,7 +657,7 @@ def test_a_job_is_named_after_its_file_and_program(command: str, slug: str) -> N
 
 
 def test_names_are_these_and_stay_these() -> None:
-    """A change of these hashes would make every imported crontab import itself anew."""
+    """If these hashes changed, the next import would not find the stored jobs."""
     entry = only("*/5 * * * *  /opt/report --daily\n")
     assert (entry.job_name, entry.line_digest) == ("crontab-report-8b10fe", "26744517")
     (entry,) = plan("@daily ann cat%in\n", system=True, source="/etc/cron.d/Sales Report").entries
