@@ -96,7 +96,6 @@ async def test_a_repeat_with_another_time_names_the_first_run(cluster, args, opt
         ("countdown", "use delay="),
         ("eta", "use at="),
         ("expires", "start_deadline="),
-        ("priority", r"@worker.job\(priority="),
         ("queue", r"@worker.job\(queue="),
         ("task_id", "request_id="),
     ],

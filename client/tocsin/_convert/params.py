@@ -7,6 +7,7 @@ from typing import Any
 
 from tocsin import _values
 from tocsin._convert.common import from_enum, to_enum
+from tocsin._quotas import PRIORITY_MAX
 from tocsin.params import Param, ParamType, is_yesterday, text_of, today_zone, whole
 from tocsin.v1 import job_pb2
 
@@ -131,6 +132,16 @@ def to_key(key: object) -> str:
     except UnicodeError:
         raise ValueError("key: the value is not Unicode text") from None
     return key
+
+
+def to_priority(priority: object) -> int:
+    """Checks a trigger's priority."""
+    allowed = f"0 (low) to {PRIORITY_MAX} (high)"
+    if not isinstance(priority, int) or isinstance(priority, bool):
+        raise TypeError(f"priority: got {type(priority).__name__}, expected an integer, {allowed}")
+    if not 0 <= priority <= PRIORITY_MAX:
+        raise ValueError(f"priority: got {priority}, allowed: {allowed}")
+    return priority
 
 
 def key_term(key: str) -> str:

@@ -46,6 +46,7 @@ def from_run(message: run_pb2.Run) -> Run:
         job_version=message.job_version,
         handler=message.handler,
         queue=message.queue,
+        priority=message.priority if message.HasField("priority") else None,
         create_time=optional_time(message, "create_time"),
         end_time=optional_time(message, "end_time"),
         revision=message.revision,

@@ -103,6 +103,7 @@ def print_run(run: Run) -> None:
             ),
             ("progress", f"{run.progress:.0%}"),
             ("handler", f"{run.handler} on queue {run.queue}"),
+            *([("priority", str(run.priority))] if run.priority is not None else []),
             *_input_fields(run),
             *_result_fields(run),
             *_detail_fields(run),

@@ -203,6 +203,8 @@ class Run:
             resuming also change the etag, so several versions can have the same definition.
         handler: The name of the code that a worker runs.
         queue: The run's queue.
+        priority: The priority that its trigger gave, or else its job's. Its namespace's cap applies
+            if that is lower.
         create_time: When it was created.
         end_time: When it reached a final state. None until then.
         revision: The log index of the last entry that changed it.
@@ -321,6 +323,7 @@ class Run:
     dismissed: bool = field(default=False, compare=False, repr=False)
     dismissals: tuple[DismissalRecord, ...] = field(default=(), compare=False, repr=False)
     undone: bool = field(default=False, compare=False, repr=False)
+    priority: int | None = field(default=None, repr=False)
 
     @property
     def job(self) -> str:

@@ -8,6 +8,7 @@ import click
 
 from tocsin._deploy.workers import missing_worker
 from tocsin._display import escape
+from tocsin._quotas import PRIORITY_MAX
 from tocsin._specs.payload import check_override
 from tocsin._specs.relative_times import RelativeTime
 from tocsin._specs.times import shown_instant
@@ -111,6 +112,12 @@ def _reads_its_time(job: Job) -> bool:
     help="Start this run although the job is paused, for example to try a fix.",
 )
 @click.option(
+    "--priority",
+    type=click.IntRange(0, PRIORITY_MAX),
+    metavar="N",
+    help="Priority of this run, from 0 (low) to 9 (high).  [default: the job's]",
+)
+@click.option(
     "--payload",
     type=PAYLOAD,
     metavar="JSON|@FILE",
@@ -166,6 +173,7 @@ def trigger(
     only: tuple[str, ...],
     again: bool,
     ignore_pause: bool,
+    priority: int | None,
     payload: bytes | None,
     at: datetime | RelativeTime | None,
     delay: timedelta | None,
@@ -237,6 +245,7 @@ def trigger(
                 keep_unfinished=keep_unfinished,
                 again=again,
                 ignore_pause=ignore_pause,
+                priority=priority,
             )
         if run.repeated:
             _output.note(

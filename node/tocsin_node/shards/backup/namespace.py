@@ -188,6 +188,7 @@ def _trigger(job: str, origin: Origin, at: datetime | None) -> Trigger:
         at=at,
         key=origin.key or None,
         only=origin.only or None,
+        priority=origin.priority,
     )
 
 

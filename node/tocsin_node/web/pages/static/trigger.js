@@ -24,7 +24,9 @@ function bodyOf(form) {
     else args.push(`${JSON.stringify(name)}: ${dataset.kind === "json" ? value : JSON.stringify(value)}`);
   }
   const again = Boolean($("[name=again]:checked", form));
-  return { name: form.dataset.job, params, env, only, again, args: args.length ? `{${args.join(", ")}}` : "" };
+  const body = { name: form.dataset.job, params, env, only, again, args: args.length ? `{${args.join(", ")}}` : "" };
+  const priority = $("[name=priority]", form);
+  return priority.value ? { ...body, priority: priority.valueAsNumber } : body;
 }
 
 // The text itself is sent, because parsing would round large integers.
