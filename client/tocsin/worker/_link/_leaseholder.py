@@ -23,6 +23,7 @@ from tocsin.worker._attempts._reports import (
 )
 from tocsin.worker._attempts._stuck import StoppingAttempts
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
+from tocsin.worker._link._catch_ups import CatchUps
 from tocsin.worker._link._checkpoints import Checkpoints
 from tocsin.worker._link._connection import HOME
 from tocsin.worker._link._identity import Identity
@@ -75,6 +76,7 @@ class Leaseholder(abc.ABC):
         self._running: dict[Key, Attempt] = {}
         self._unacknowledged: dict[Key, Ended] = {}
         self._checkpoints = Checkpoints()
+        self._catch_ups = CatchUps()
         self._lost: set[Key] = set()  # attempts still running whose lease the leader has ended
         # The highest fencing token of a lease that was lost while its attempt was running. Hello
         # sends it, so that the leader does not treat that attempt as one that never started.
@@ -171,6 +173,10 @@ class Leaseholder(abc.ABC):
             saved.set_exception(LeaseLost("the lease has ended"))
             return
         self._checkpoints.add(key, data, saved)
+        self.wake_up()
+
+    def catch_up(self, done: concurrent.futures.Future[None]) -> None:
+        self._catch_ups.add(done)
         self.wake_up()
 
     def ended(self, ends: Sequence[Ended]) -> None:

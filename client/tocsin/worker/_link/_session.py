@@ -186,6 +186,7 @@ class Session(Leaseholder):
         self.table.new_stream()
         self.stopping.new_stream()
         self._checkpoints.new_stream()
+        self._catch_ups.ask_again()
         self._heartbeats = Heartbeats(self.table)
         self._reports = Reports(self._unacknowledged, self._identity.slots)
         self._credit = Credit(self._prefetch.handlers if self._prefetch else ())
@@ -304,6 +305,9 @@ class Session(Leaseholder):
             self._lose(_key(lease))
         for cancel in ack.cancels:
             self._take_cancel(cancel)
+        self._catch_ups.answered(ack.seq)
+        if self._catch_ups.need_heartbeat():
+            self.wake_up()
         if self.unstarted.unconfirmed:
             self._start_confirmed()
 
@@ -395,9 +399,13 @@ class Session(Leaseholder):
             if self.stopping.attempts:
                 self._heartbeats.hurry()
             return worker_pb2.SessionRequest(drain=self.draining.next_frame(now))
+        if catches_up := self._catch_ups.need_heartbeat():
+            self._heartbeats.hurry()
         if now >= self._heartbeats.due():
             heartbeat = self._heartbeats.next_frame(self._running, now)
             if heartbeat is not None:
+                if catches_up:
+                    self._catch_ups.sent(heartbeat.seq)
                 self.stopping.describe(heartbeat, now, is_draining=is_draining)
                 heartbeat.stuck = self._worker.stuck_count()
                 self._connection.sent_heartbeat()
