@@ -40,6 +40,7 @@ RUN_PART = re.compile(
     f"(?:@{CHILD_NAME.pattern}|@{_parts.LISTING})?"
 )
 REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
+WORK_ID = re.compile(r"[0-9a-f]{32}")
 HANDLER = re.compile(r"[A-Za-z0-9._:-]{1,128}")
 
 NAME_ALLOWED = (

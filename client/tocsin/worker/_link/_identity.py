@@ -50,6 +50,7 @@ class Identity:
             incarnation=incarnation,
             reads_groups=True,
             reads_columns=True,
+            reads_keys=True,
             reads_confirmations=True,
             reads_shards=True,
             reads_pace=True,

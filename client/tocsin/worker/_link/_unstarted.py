@@ -21,7 +21,7 @@ def _assignments_in(
     for group in frame.groups:
         # Copy each protobuf list with one slice. Iterating over it directly is slower, as that
         # calls into protobuf for every item.
-        runs = group.runs[: len(group.job_uids)]
+        runs = group.runs[: len(group.job_uids or group.idempotency_keys)]
         yield Assignment(group.common, group), runs, group.payloads[:] or [b""] * len(runs)
 
 

@@ -189,6 +189,7 @@ def _trigger(job: str, origin: Origin, at: datetime | None) -> Trigger:
         key=origin.key or None,
         only=origin.only or None,
         priority=origin.priority,
+        work_id=origin.work_id or None,
     )
 
 
