@@ -12,12 +12,17 @@ from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescript
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 from google.rpc import error_details_pb2, status_pb2
 
-from tocsin.v1 import log_pb2, worker_pb2
+from tocsin.v1 import log_pb2, run_pb2, worker_pb2
 
 _WORKERS = worker_pb2.DESCRIPTOR.services_by_name["WorkerService"].methods_by_name
 _LOGS = log_pb2.DESCRIPTOR.services_by_name["LogService"].methods_by_name
-METHODS = _WORKERS["Session"], _LOGS["AppendLogs"], _LOGS["LocateLog"]
-ERROR_DETAILS = status_pb2.Status.DESCRIPTOR, error_details_pb2.RetryInfo.DESCRIPTOR
+_RUNS = run_pb2.DESCRIPTOR.services_by_name["RunService"].methods_by_name
+METHODS = _WORKERS["Session"], _LOGS["AppendLogs"], _LOGS["LocateLog"], _RUNS["GetUpstream"]
+ERROR_DETAILS = (
+    status_pb2.Status.DESCRIPTOR,
+    error_details_pb2.RetryInfo.DESCRIPTOR,
+    error_details_pb2.ErrorInfo.DESCRIPTOR,
+)
 
 Json = dict[str, Any]
 

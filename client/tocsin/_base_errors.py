@@ -8,7 +8,8 @@ class TocsinError(Exception):
 class ResultUnavailable(TocsinError, ValueError):
     """A run succeeded, but its result could not be stored, or is no longer kept.
 
-    The work is done, so do not run it again. The message gives the reason.
+    The work is done, so do not run it again. The message gives the reason. `Context.upstream`
+    raises it for anything that it cannot read.
     """
 
 

@@ -24,8 +24,9 @@ from tocsin.client import AsyncClient, Client
 from tocsin.client._handlers import parts_function
 from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
 from tocsin.errors import ControlFlow, NotAHandler, ResultUnavailable
-from tocsin.types import Event, Part, Run
-from tocsin.v1 import worker_pb2
+from tocsin.types import AttemptError, Event, Part, Run
+from tocsin.upstream import ReadUpstream
+from tocsin.v1 import run_pb2, worker_pb2
 from tocsin.worker import Worker
 from tocsin.worker._attempts import _listing, _returned
 from tocsin.worker._attempts._arguments import EncodedList, NoResult, call_arguments, encoded_result
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 # The node is an extra. An alias lets `inspect.signature` read the annotations without it.
 type _Embedded = EmbeddedCluster
 
-__all__ = ["Cluster", "HandlerError", "HandlerRun", "list_parts", "run_handler"]
+__all__ = ["Cluster", "HandlerError", "HandlerRun", "UpstreamRun", "list_parts", "run_handler"]
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)  # a cluster's initial time
 PATIENCE = 10.0  # real seconds that handlers may take before the clock advances
@@ -70,6 +71,67 @@ class HandlerRun(Generic[_T]):
     checkpoints: list[bytes] = field(default_factory=list)
 
 
+@dataclass(frozen=True, kw_only=True)
+class UpstreamRun:
+    """An upstream run for `run_handler`. Its values pass through JSON, as they do in a cluster.
+
+    Attributes:
+        result: What its handler returned.
+        args: Its arguments and parameters.
+        error: If set, it has failed with this message or error.
+        parts: The result of each part by name. For a failed part, give an `UpstreamRun`.
+        run: Its full name.
+
+    Example:
+        >>> def total(ctx: Context) -> int:
+        ...     return sum(part.result for part in ctx.upstream.parts.values())
+        >>> run_handler(total, upstream=UpstreamRun(parts={"eu": 3, "us": 4})).result
+        7
+    """
+
+    result: object = None
+    args: Mapping[str, object] = field(default_factory=dict)
+    error: AttemptError | str | None = None
+    parts: Mapping[str, object] | None = None
+    run: str = "default/upstream/manual-1"
+
+    def _read(
+        self, request: run_pb2.GetUpstreamRequest
+    ) -> concurrent.futures.Future[run_pb2.GetUpstreamResponse]:
+        response = run_pb2.GetUpstreamResponse()
+        if request.WhichOneof("parts") is None:
+            response.outcomes.append(self._outcome(self.run))
+            response.payload = _values.encode_arguments(self.args)
+        elif self.parts is None:
+            raise ResultUnavailable(f"{self.run} has no parts")
+        else:
+            parts = {str(name): given for name, given in self.parts.items()}
+            response.part_count = len(parts)
+            for name, given in sorted(parts.items()):
+                if request.part in ("", name):
+                    part = given if isinstance(given, UpstreamRun) else UpstreamRun(result=given)
+                    response.outcomes.append(part._outcome(f"{self.run}@{name}"))
+        answered = concurrent.futures.Future[run_pb2.GetUpstreamResponse]()
+        answered.set_result(response)
+        return answered
+
+    def _outcome(self, run: str) -> run_pb2.GetUpstreamResponse.Outcome:
+        outcome = run_pb2.GetUpstreamResponse.Outcome(run=run, state=run_pb2.RUN_STATE_SUCCEEDED)
+        if self.error is not None:
+            outcome.state = run_pb2.RUN_STATE_FAILED
+            outcome.error.kind = "" if isinstance(self.error, str) else self.error.kind
+            outcome.error.message = (
+                self.error if isinstance(self.error, str) else self.error.message
+            )
+        elif self.parts is not None:
+            outcome.result_error = "a run with parts has none of its own, so read its parts"
+        elif isinstance(result := encoded_result(self.result, raw=False), NoResult):
+            outcome.result_error = result.reason
+        else:
+            outcome.result = result
+        return outcome
+
+
 @overload
 def run_handler(  # type: ignore[overload-overlap]  # an async function is no plain one
     function: Callable[..., Awaitable[_T]],
@@ -86,6 +148,7 @@ def run_handler(  # type: ignore[overload-overlap]  # an async function is no pl
     as_part: Part | str | None = ...,
     as_host: str = ...,
     after_snoozes: int = ...,
+    upstream: UpstreamRun | None = ...,
     arguments: Mapping[str, object] | None = ...,
     payload: bytes | None = ...,
     **more_arguments: object,
@@ -108,6 +171,7 @@ def run_handler(
     as_part: Part | str | None = ...,
     as_host: str = ...,
     after_snoozes: int = ...,
+    upstream: UpstreamRun | None = ...,
     arguments: Mapping[str, object] | None = ...,
     payload: bytes | None = ...,
     **more_arguments: object,
@@ -129,6 +193,7 @@ def run_handler(
     as_part: Part | str | None = None,
     as_host: str = "",
     after_snoozes: int = 0,
+    upstream: UpstreamRun | None = None,
     arguments: Mapping[str, object] | None = None,
     payload: bytes | None = None,
     **more_arguments: object,
@@ -145,6 +210,7 @@ def run_handler(
             if the handler has a `parts` function.
         as_host: Calls it as the child of an `each_host` job on this host.
         after_snoozes: The context's `snooze_count`.
+        upstream: What `Context.upstream` reads.
         timeout: The attempt timeout for `remaining()` and `deadline`, as a timedelta or in seconds.
         stopped: An exception for `check()` to raise from the start, such as `Cancelled("test")`.
         arguments: Handler arguments whose names clash with these options.
@@ -165,7 +231,12 @@ def run_handler(
     seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
     progress: list[float] = []
     checkpoints: list[bytes] = []
-    control = _Recording(progress, checkpoints, seconds)
+    if not isinstance(upstream, UpstreamRun | None):
+        raise TypeError(
+            "upstream must be an UpstreamRun; for a handler's argument of that name, pass "
+            "arguments={'upstream': ...}"
+        )
+    control = _Recording(progress, checkpoints, seconds, upstream)
     if stopped is not None:
         control.stop(stopped)
     if definition := job_below(function):
@@ -198,6 +269,7 @@ def run_handler(
         handler=function.__name__,
         worker_id="test",
         checkpoint=checkpoint,
+        upstream_run=upstream.run if upstream else "",
         event=event,
         params=params,
         part=part.name,
@@ -273,7 +345,14 @@ def _lists_parts(function: Callable[..., Any]) -> bool:
 class _Recording(Control):
     """Records a handler's progress and checkpoints."""
 
-    def __init__(self, progress: list[float], checkpoints: list[bytes], seconds: float) -> None:
+    def __init__(
+        self,
+        progress: list[float],
+        checkpoints: list[bytes],
+        seconds: float,
+        upstream: UpstreamRun | None,
+    ) -> None:
+        self._upstream = upstream
         self._recorded = progress
         self._checkpoints = checkpoints
         self._seconds = seconds
@@ -294,6 +373,11 @@ class _Recording(Control):
         saved: concurrent.futures.Future[None] = concurrent.futures.Future()
         saved.set_result(None)
         return saved
+
+    def upstream_reader(self) -> ReadUpstream:
+        if self._upstream is None:
+            raise ResultUnavailable("the run has no upstream run: pass upstream=UpstreamRun(...)")
+        return self._upstream._read
 
 
 # -- a cluster -------------------------------------------------------------------------------------

@@ -775,7 +775,7 @@ async def test_the_times_of_a_context_are_there_whenever_they_are_asked_for(kit:
 
 def test_a_context_is_freed_without_the_collector() -> None:
     lease = Lease((RUN, 41), 1, duration=30, timeout=100, received=0, deadline=30)
-    host = WorkerServices("w1", Environment(), print, print, LoopQueue(print, print))
+    host = WorkerServices("w1", Environment(), print, print, LoopQueue(print, print), print)
     terms = Assignment(worker_pb2.Assignments.Item())
     attempt = Attempt((lease, terms, b"", 7), None, host)
     context = attempt.context()

@@ -9,11 +9,13 @@ const { formatLine, parse } = require('./json.js');
 const { describe, failure, returned } = require('./outcomes.js');
 const { StopSignal } = require('./stop-signal.js');
 const { Subprocesses } = require('./subprocesses.js');
+const { Upstream } = require('./upstream.js');
 
 /** @import { ChildProcess } from 'node:child_process' */
 /** @import { Context, Handler } from './types.js' */
 /** @import { Lease__Output as Lease } from '#proto/Lease' */
 /** @import { Outcome } from './outcomes.js' */
+/** @import { Read } from './upstream.js' */
 /** @import { RunLog } from './run-log.js' */
 /** @typedef {import('#proto/Assignments')._tocsin_v1_Assignments_Item__Output} Assignment */
 
@@ -95,15 +97,16 @@ class Attempt {
    * Calls the handler. Never rejects.
    * @param {Handler} handler
    * @param {RunLog} log
+   * @param {Read} readUpstream
    * @returns {Promise<Outcome>}
    */
-  async execute(handler, log) {
+  async execute(handler, log, readUpstream) {
     this.log = log;
     this.timeoutAt = now() + toMillis(this.assignment.attempt_timeout);
     /** @type {Outcome} */
     const outcome = await new Promise((resolve) => {
       this.giveUp = () => resolve({});
-      this.#call(handler).then(resolve);
+      this.#call(handler, readUpstream).then(resolve);
     });
     await nextTurn(); // Node.js reports a rejection that the handler left behind only now.
     // The report lets the retry start.
@@ -148,10 +151,11 @@ class Attempt {
     return this.stopped?.error?.message ?? 'the run was cancelled';
   }
 
-  /** @type {(handler: Handler) => Promise<Outcome>} */
-  async #call(handler) {
+  /** @type {(handler: Handler, readUpstream: Read) => Promise<Outcome>} */
+  async #call(handler, readUpstream) {
     try {
-      return this.#returned(await currentAttempt.run(this, async () => handler(this.#input(), this.#context())));
+      const call = async () => handler(this.#input(), this.#context(readUpstream));
+      return this.#returned(await currentAttempt.run(this, call));
     } catch (thrown) {
       const error = describe(thrown);
       if (!this.fault) this.#logLine(error.traceback);
@@ -178,11 +182,16 @@ class Attempt {
     return { ...(this.stopped ?? failure(kind, message)), details: { traceback } };
   }
 
-  #context() {
+  /** @param {Read} readUpstream */
+  #context(readUpstream) {
+    const { run, fencing_token } = this.lease;
+    /** @type {Read} */
+    const read = (request) => readUpstream({ run, fencing_token, ...request });
     const context = /** @type {Context} */ ({
       ...this.assignment,
       signal: this.#stop.signal,
       log: (...values) => this.#logLine(formatLine(values)),
+      upstream: async () => new Upstream(read, await read({})),
       finished: () => {
         this.#isFinished = true;
       },

@@ -2,10 +2,12 @@
 'use strict';
 
 const grpc = require('@grpc/grpc-js');
-const { LogService, WorkerService } = require('./api.js');
+const { LogService, RunService, WorkerService } = require('./api.js');
 
 /** @import { Chunk } from './run-log.js' */
 /** @import { Config } from './options.js' */
+/** @import { GetUpstreamRequest } from '#proto/GetUpstreamRequest' */
+/** @import { GetUpstreamResponse__Output as GetUpstreamResponse } from '#proto/GetUpstreamResponse' */
 
 const CALL_TIMEOUT_MS = 5000;
 
@@ -13,6 +15,7 @@ class Connection {
   #credentials;
   #workers;
   #logs;
+  #runs;
 
   /**
    * @param {string} address
@@ -33,6 +36,7 @@ class Connection {
     this.#credentials = credentials;
     this.#workers = new WorkerService(address, security, options);
     this.#logs = new LogService(address, security, { channelOverride: this.#workers.getChannel() });
+    this.#runs = new RunService(address, security, { channelOverride: this.#workers.getChannel() });
   }
 
   openSession() {
@@ -57,6 +61,19 @@ class Connection {
     return new Promise((resolve, reject) => {
       this.#logs.LocateLog({ stale_ok: true }, this.#metadata(), timeLimit(), (error, response) => {
         if (response) resolve(Object.values(response.stores));
+        else reject(error);
+      });
+    });
+  }
+
+  /**
+   * @param {GetUpstreamRequest} request
+   * @returns {Promise<GetUpstreamResponse>}
+   */
+  getUpstream(request) {
+    return new Promise((resolve, reject) => {
+      this.#runs.GetUpstream(request, this.#metadata(), timeLimit(), (error, response) => {
+        if (response) resolve(response);
         else reject(error);
       });
     });

@@ -76,9 +76,38 @@ export interface Context {
   covers_to_time: Timestamp | null;
   /** The run that started this one through `after`, or empty. */
   upstream_run: string;
+  /**
+   * Reads that run. Whatever is missing, here or later, throws an error named `ResultUnavailable`.
+   *
+   * @example
+   * let total = 0;
+   * for await (const [, part] of (await upstream()).parts()) total += part.result;
+   */
+  upstream: () => Promise<Upstream>;
   /** W3C trace context of the run's trigger, or empty. */
   traceparent: string;
   tracestate: string;
+}
+
+/** How an upstream run, or one of its parts, ended. */
+export interface UpstreamOutcome {
+  readonly run: string;
+  /** Such as `SUCCEEDED`, `FAILED` or `CANCELLED`. A part that is being repaired has not ended. */
+  readonly state: string;
+  /** Why it has not succeeded, or null. */
+  readonly error: { kind: string; message: string } | null;
+  /** What its handler returned. Reading it throws unless it has succeeded, and its result is stored. */
+  // biome-ignore lint/suspicious/noExplicitAny: it is what JSON.parse returns
+  readonly result: any;
+}
+
+export interface Upstream extends UpstreamOutcome {
+  /** The arguments and parameters that its handler received. A command or HTTP job passes only its parameters. */
+  readonly args: Record<string, unknown>;
+  /** Reads one part or host, even if others are missing. */
+  part(name: string | number): Promise<UpstreamOutcome>;
+  /** Reads all parts in pages, in the order of their names as text. If one is missing, it throws instead of ending. */
+  parts(): AsyncIterable<[name: string, part: UpstreamOutcome]>;
 }
 
 /** The time since the Unix epoch. */

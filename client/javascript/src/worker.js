@@ -15,6 +15,7 @@ const { Leases } = require('./leases.js');
 const { describe, failure, lateError, uncertain } = require('./outcomes.js');
 const { Session } = require('./session.js');
 const { Uploader } = require('./uploader.js');
+const { readUpstream } = require('./upstream.js');
 
 /** @import { Attempt } from './attempt.js' */
 /** @import { Config } from './options.js' */
@@ -238,7 +239,9 @@ class Worker {
     const { run, attempt: number } = attempt.lease;
     emit({ started: run, attempt: number });
     const log = this.#uploader.open(attempt.lease);
-    const outcome = await attempt.execute(handlers[attempt.assignment.handler], log);
+    const outcome = await attempt.execute(handlers[attempt.assignment.handler], log, (request) =>
+      readUpstream(() => this.#session?.connection, request),
+    );
     log.end({ failed: !outcome.result });
     if (outcome.error) {
       const { kind, message } = outcome.error;
