@@ -29,7 +29,10 @@ class Parameters:
     Attributes:
         context: The name of the parameter that receives the context, or None.
         signature: The other parameters.
+        inner_shape: If the function only passes its arguments on, describes what may be passed.
     """
+
+    inner_shape = ""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self.function = function

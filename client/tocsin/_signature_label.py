@@ -36,7 +36,8 @@ def digest_of(function: Parameters) -> str:
         + _shape(function.annotation_of(each.name), DEPTH_MAX)
         for each in parameters
     )
-    return hashlib.blake2b(" ".join(shapes).encode(), digest_size=6).hexdigest()
+    described = " ".join(shapes) + function.inner_shape
+    return hashlib.blake2b(described.encode(), digest_size=6).hexdigest()
 
 
 def _shape(annotation: object, depth: int) -> str:
