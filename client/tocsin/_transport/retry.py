@@ -4,7 +4,9 @@ This module uses no transport and no clock. Every write keeps one request ID acr
 try with an unknown outcome can be repeated and the cluster applies the write once.
 """
 
+import hashlib
 import random
+import re
 import secrets
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -23,7 +25,9 @@ TRY_TIMEOUT = 3.0  # seconds before a call tries another node, unless this one i
 BACKOFF_MIN = 0.05  # seconds
 BACKOFF_MAX = 1.0  # seconds
 REDIALS_MAX = 3  # "not leader" redirects that are followed without a pause
+REQUEST_ID_CHARS_MAX = 1_024
 
+_PLAIN_REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")  # what the cluster accepts
 _LEADERLESS = frozenset({"NOT_LEADER", "NO_LEADER", "LEADER_NOT_READY"})
 _MISDIRECTED = frozenset({"WRONG_SHARD", "NAMESPACE_MOVING"})  # no fault of the node
 _SHARD_REASONS = _MISDIRECTED | {"SHARD_UNAVAILABLE"}
@@ -164,10 +168,20 @@ def new_request_id() -> str:
 
 
 def request_id_or_new(given: object) -> str:
-    """The caller's request ID, or a new one if it is None or empty."""
+    """The caller's request ID, or a new one if it is None or empty.
+
+    The cluster names runs after IDs, so it allows few characters. Other IDs are sent as a digest.
+    """
     if given is not None and not isinstance(given, str | bytes):
         raise TypeError(f"request_id: got {type(given).__name__}, expected a str such as 'order-7'")
-    return (given.decode() if isinstance(given, bytes) else given) or new_request_id()
+    text = (given.decode() if isinstance(given, bytes) else given) or new_request_id()
+    if _PLAIN_REQUEST_ID.fullmatch(text):
+        return text
+    if len(text) > REQUEST_ID_CHARS_MAX:
+        raise ValueError(
+            f"request_id: got {len(text)} characters, allowed: 1 to {REQUEST_ID_CHARS_MAX}"
+        )
+    return "sha256-" + hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()[:40]
 
 
 def out_of_time(

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from tocsin import _convert
 from tocsin._convert import access as convert
 from tocsin._transport.credentials import new_token, token_hash
-from tocsin._transport.retry import new_request_id
+from tocsin._transport.retry import request_id_or_new
 from tocsin.access import (
     AccessEvent,
     AccessPolicy,
@@ -86,7 +86,7 @@ class AccessCalls(ServiceCalls):
         request.merge, request.prune, request.validate_only = merge, prune, validate_only
         request.prune_bindings, request.release_runs = prune, release_runs
         request.offboard = offboard
-        request.reinstate, request.request_id = reinstate, request_id or new_request_id()
+        request.reinstate, request.request_id = reinstate, request_id_or_new(request_id)
         await self._require_fields(request)
         response = await self._pool.call(
             lambda s: s.access.ApplyAccess, request, within=self.timeout
@@ -150,7 +150,7 @@ class AccessCalls(ServiceCalls):
             NotFound: The token does not exist.
         """
         request = access_pb2.RevokeTokenRequest(
-            id=token_id, request_id=request_id or new_request_id()
+            id=token_id, request_id=request_id_or_new(request_id)
         )
         response = await self._pool.call(
             lambda s: s.access.RevokeToken, request, within=self.timeout
@@ -257,7 +257,7 @@ class AccessCalls(ServiceCalls):
             issuer: Only the sessions of this issuer.
         """
         request = access_pb2.EndSessionsRequest(
-            who=who, issuer=issuer, request_id=request_id or new_request_id()
+            who=who, issuer=issuer, request_id=request_id_or_new(request_id)
         )
         response = await self._pool.call(
             lambda s: s.access.EndSessions, request, within=self.timeout

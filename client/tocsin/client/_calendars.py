@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from datetime import datetime
 
 from tocsin import _convert
-from tocsin._transport.retry import new_request_id
+from tocsin._transport.retry import request_id_or_new
 from tocsin.calendar import Calendar, CalendarApplied, CalendarPreview
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.client._names import to_parent
@@ -24,7 +24,7 @@ class CalendarCalls(ServiceCalls):
         """
         request = calendar_pb2.CreateCalendarRequest(
             calendar=_convert.to_calendar(calendar),
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
         response = await self._pool.call(
@@ -54,7 +54,7 @@ class CalendarCalls(ServiceCalls):
         request = calendar_pb2.UpdateCalendarRequest(
             calendar=_convert.to_calendar(calendar),
             allow_missing=True,
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
         response = await self._pool.call(
@@ -96,7 +96,7 @@ class CalendarCalls(ServiceCalls):
             Conflict: `etag` is not 0 and does not match.
         """
         request = calendar_pb2.DeleteCalendarRequest(
-            name=name, etag=etag, request_id=request_id or new_request_id()
+            name=name, etag=etag, request_id=request_id_or_new(request_id)
         )
         await self._pool.call(lambda s: s.calendars.DeleteCalendar, request, within=self.timeout)
 

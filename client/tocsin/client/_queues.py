@@ -5,7 +5,7 @@ from datetime import datetime
 
 from tocsin import _convert
 from tocsin._convert.queue import from_queue
-from tocsin._transport.retry import new_request_id
+from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.client._later import pause_end
 from tocsin.types import Queue, QueueKind
@@ -67,7 +67,7 @@ class QueueCalls(ServiceCalls):
         """
         request = queue_pb2.UpdateQueueRequest(
             queue=_convert.to_queue(queue),
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
         response = await self._pool.call(
@@ -110,7 +110,7 @@ class QueueCalls(ServiceCalls):
             resume_time=pause_end(until),
             silent=silent,
             team=team,
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
         )
         await self._require_fields(request)
         response = await self._pool.call(
@@ -144,7 +144,7 @@ class QueueCalls(ServiceCalls):
             kind=_convert.to_queue_kind(kind),
             name=name,
             team=team,
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
         )
         await self._require_fields(request)
         response = await self._pool.call(
@@ -170,6 +170,6 @@ class QueueCalls(ServiceCalls):
             kind=_convert.to_queue_kind(kind),
             name=name,
             etag=etag,
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
         )
         await self._pool.call(lambda s: s.queues.DeleteQueue, request, within=self.timeout)

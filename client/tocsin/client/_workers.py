@@ -3,7 +3,7 @@
 from datetime import timedelta
 
 from tocsin import _convert
-from tocsin._transport.retry import new_request_id
+from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.errors import NotFound
 from tocsin.types import Host, WorkerInfo
@@ -66,7 +66,7 @@ class WorkerCalls(ServiceCalls):
             ApiError: One of its workers is still connected (HOST_CONNECTED).
         """
         request = worker_pb2.RemoveHostRequest(
-            name=name, queue=queue, request_id=request_id or new_request_id()
+            name=name, queue=queue, request_id=request_id_or_new(request_id)
         )
         await self._pool.call(lambda s: s.workers.RemoveHost, request, within=self.timeout)
 
@@ -100,7 +100,7 @@ class WorkerCalls(ServiceCalls):
             worker_id=worker_id,
             instance_id=instance_id,
             reason=reason,
-            request_id=request_id or new_request_id(),
+            request_id=request_id_or_new(request_id),
         )
         if deadline is not None:
             request.deadline.FromTimedelta(deadline)

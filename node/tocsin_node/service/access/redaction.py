@@ -6,7 +6,7 @@ from contextlib import aclosing
 from google.protobuf.message import Message
 
 from tocsin.v1 import job_pb2, run_pb2
-from tocsin_node.core.model import namespace_of
+from tocsin_node.core.model import is_derived_key, namespace_of
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.context import CallContext
 
@@ -22,7 +22,7 @@ def redact(response: Message, caller: Caller) -> None:
 
 def redact_for_handler(response: Message, caller: Caller) -> None:
     """A lease gives no right to read, although a trigger can return an earlier run."""
-    _walk(response, caller)
+    _walk(response, caller, has_triggered=True)
 
 
 async def redacted(
@@ -34,22 +34,24 @@ async def redacted(
             yield response
 
 
-def _walk(message: object, caller: Caller) -> None:
+def _walk(message: object, caller: Caller, *, has_triggered: bool = False) -> None:
     if isinstance(message, job_pb2.Job):
         if not caller.has(Role.OPERATOR, namespace_of(message.name)):
             message.payload_hidden = bool(message.payload)
             message.ClearField("payload")
     elif isinstance(message, run_pb2.Run):
         if not caller.has(Role.OPERATOR, namespace_of(message.name)):
-            _redact_run(message)
+            _redact_run(message, knows_input=has_triggered and not message.kept)
     elif isinstance(message, Message):
         for field, value in message.ListFields():
             if field.message_type is not None:
                 for item in [value] if isinstance(value, Message) else value:
-                    _walk(item, caller)
+                    _walk(item, caller, has_triggered=has_triggered)
 
 
-def _redact_run(run: run_pb2.Run) -> None:
+def _redact_run(run: run_pb2.Run, *, knows_input: bool) -> None:
+    if is_derived_key(run.idempotency_key) and not knows_input:
+        run.ClearField("idempotency_key")  # It would confirm a guess of the trigger's input.
     run.ClearField("result")
     run.ClearField("params")
     run.ClearField("key")
