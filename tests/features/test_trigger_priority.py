@@ -1,9 +1,11 @@
 """A trigger's own priority. Each test is judged by the order of its handler's calls."""
 
+import re
+
 import pytest
 
 from tests.support.team import Team
-from tocsin import Context, Trigger, Worker
+from tocsin import Context, Param, Trigger, Worker
 from tocsin.errors import InvalidArgument
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2
@@ -39,7 +41,8 @@ async def test_each_way_to_trigger_sets_the_priority(team):
         [Trigger("mail", request_id=f"p{each}", priority=each) for each in (4, 7)]
     )
     await client.trigger("mail", request_id="p8", priority=8, delay=1)
-    assert "priority" in team.tocsin("job trigger mail --request-id p9 --priority 9").stdout
+    team.tocsin("job trigger mail --request-id p9 --priority 9")
+    assert re.search(r"^priority +9$", team.tocsin("run get mail/manual-p9").stdout, re.MULTILINE)
     await client.trigger("mail", request_id="p6", key="k", delay="1d", priority=1)
     await client.trigger("mail", key="k", priority=6)
     await client.trigger("mail", key="k", keep_existing=True, priority=0)
@@ -58,7 +61,8 @@ async def test_it_orders_the_runs_of_a_job_that_forbids_overlap(team):
 
 
 async def test_it_does_not_reorder_a_key(team):
-    await team.create("mail", overlap_policy="IN_ORDER", concurrency_key="ledger")
+    params = [Param("account", default="acme")]
+    await team.create("mail", params=params, concurrency_key="ledger-{{param.account}}")
     for name, priority in ("a", 1), ("b", None), ("c", 9):
         await team.client.trigger("mail", request_id=name, priority=priority)
     assert await served(team) == ["a", "b", "c"]
@@ -75,7 +79,7 @@ async def test_parts_inherit_it_and_followers_do_not(team):
 
 
 async def test_it_survives_an_edit_and_a_repair(team):
-    calls, worker = [], Worker(slots=1)
+    calls, worker = [], Worker(app="shop", slots=1)
 
     @worker.job(max_attempts=1, overlap="allow")
     async def send(to: str):
@@ -105,8 +109,12 @@ async def test_a_bad_priority_creates_no_run(team, priority, error):
         await team.client.trigger("mail", priority=priority)
     with pytest.raises(error, match="priority"):
         await team.client.trigger_many(["mail", Trigger("mail", priority=priority)])
+
+    @Worker().job
+    def send(): ...
+
     with pytest.raises(error, match="priority"):
-        Worker().job(name="send")(lambda: None).using(priority=priority)
+        send.using(priority=priority)
     assert await team.cluster.runs("mail") == []
 
 
