@@ -71,6 +71,7 @@ SAMPLES = {
         "max_concurrent_runs": 13,
         "concurrency_key": "db",
         "max_concurrent_per_key": 14,
+        "rate": "17/2s",
         "description": "Sends the report.",
     },
     "retries": {

@@ -108,8 +108,8 @@ def test_an_option_of_apply_async_names_its_equivalent(worker, option, advice):
         welcome.using(**{option: 1})
 
 
-def test_a_rate_limit_belongs_to_a_queue(worker):
-    with pytest.raises(ValueError, match="tocsin queue set QUEUE --rate"):
+def test_a_rate_limit_is_called_rate(worker):
+    with pytest.raises(ValueError, match="did you mean rate"):
 
         @worker.job(rate_limit="10/m")
         def welcome(user_id: int): ...

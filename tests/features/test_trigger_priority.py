@@ -95,7 +95,7 @@ async def test_it_survives_an_edit_and_a_repair(team):
     await send.trigger_async("plain")
     await team.client.update_job("send", priority=6)
     await team.cluster.advance(1)
-    team.tocsin("job repair send --yes")
+    team.tocsin("job repair send --yes --no-wait")
     await team.client.resume_queue("default")
     await team.cluster.advance(5)
     assert calls == ["urgent", "urgent", "plain"]

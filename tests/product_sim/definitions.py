@@ -264,6 +264,10 @@ def concurrency_key(sim, job):
     return {"concurrency_key": key, "max_concurrent_per_key": sim.rng.randint(1, 2) if key else 0}
 
 
+def rate(sim, job):
+    return {"rate": sim.rng.choice(("", "5/1s", "20/1s", "2000/1s"))}
+
+
 def priority(sim, job):
     return {"priority": sim.rng.choice((0, 4, 5, 6, 9))}
 
@@ -319,6 +323,6 @@ FEATURES_BY_NAME |= {
     feature.__name__: feature
     for feature in (
         *(per_key, fixed_delay, max_concurrent, concurrency_key, priority, retries, timeouts),
-        *(alerts, jitter, max_runs, calendar, latest_only),
+        *(alerts, jitter, max_runs, calendar, latest_only, rate),
     )
 }

@@ -53,7 +53,7 @@ _COMMON = (
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
     *("uncounted_drains", "finish_within", "pause_after_failures", "start_paused"),
     *("needs", "needs_timeout", "fixed_delay", "latest_only", "hold_key", "day_zone"),
-    *("max_parallel", "tolerate", "host_wait", "stop_on_failure", "min_parts"),
+    *("max_parallel", "tolerate", "host_wait", "stop_on_failure", "min_parts", "rate"),
 )
 _common = operator.attrgetter(*_COMMON)
 _UNSET = vars(Job(name="", handler=""))

@@ -19,6 +19,7 @@ from tocsin._specs.values import (
     PARAM,
     PARTS,
     PAYLOAD,
+    RATE,
     Choice,
     Flag,
     Number,
@@ -589,6 +590,14 @@ ATTRIBUTE_FIELDS = (
         "Maximum concurrent runs with the same --concurrency-key.",
         attribute="max_concurrent_per_key",
         default="1",
+    ),
+    Field(
+        "rate",
+        RATE,
+        "Start at most this many attempts per interval, evenly spaced, such as 5/1s or 100/1m. "
+        "It applies to each value of --concurrency-key, or else to the job.",
+        attribute="rate",
+        default="no limit",
     ),
     Field(
         "parts",

@@ -21,6 +21,7 @@ _KEYS = {
     "labels": "tags owner",
     "max_concurrent": "concurrency parallelism max_instances max_active_runs",
     "concurrency_key": "key",
+    "rate": "rate_limit throttle",
     "parts": "shards partitions completions",
     "parts_command": "for_each foreach list_command",
     "each_host": "on hosts nodes",
@@ -31,7 +32,6 @@ _KEYS = {
 _PAUSE = "`paused: true` creates a job paused; for one that exists, use `tocsin job pause`"
 _AFTER = "did you mean after? It does not wait for all of several jobs; needs does"
 _NOTIFY = "subscribe to failures with `tocsin notification create`"
-_RATE = "put the job on a queue of its own, and run `tocsin queue set QUEUE --rate 10/1m`"
 _HTTP = "put it under http, with the url and the rest of the request"
 
 KEY_BY_GUESS = {guess: key for key, guesses in _KEYS.items() for guess in guesses.split()}
@@ -42,7 +42,6 @@ GUESSES = {
     **dict.fromkeys(("enabled", "disabled", "suspend"), _PAUSE),
     **dict.fromkeys(("notify", "email", "mailto", "on_failure"), _NOTIFY),
     **dict.fromkeys(("expected_status", "retryable_status"), _HTTP),
-    **dict.fromkeys(("rate", "rate_limit"), _RATE),
     "schedule": "did you mean cron, every, at or schedules?",
     "jobs": "write a list of jobs at the top level, each starting with `- job: NAME`",
     "namespace": "write the name as job: NAMESPACE/JOB",

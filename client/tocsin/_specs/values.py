@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from tocsin._input.files import parse_payload
+from tocsin._input.rates import job_rate
 from tocsin._needs import CHOICES
 from tocsin._parts import LISTED
 from tocsin._specs.errors import SpecError
@@ -207,3 +208,14 @@ DURATION = Text("DURATION", parse_duration, shown_duration)
 INSTANT = Text("TIME", parse_time, shown_instant)
 PARAM = Text("NAME[:TYPE][=DEFAULT]", parse_option)  # a mapping in files; see job_params.py
 PAYLOAD = Text("JSON|@FILE", parse_payload)
+
+
+def _checked_rate(text: str) -> str:
+    try:
+        job_rate(text)
+    except ValueError as error:
+        raise SpecError(str(error)) from None
+    return text
+
+
+RATE = Text("RUNS/INTERVAL", _checked_rate)

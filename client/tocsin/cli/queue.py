@@ -11,6 +11,7 @@ import click
 
 from tocsin._deploy.undo import resume_warnings
 from tocsin._display import with_later
+from tocsin._input.rates import parse_rate
 from tocsin._specs.times import shown_duration
 from tocsin.cli import _complete, _output, _usage
 from tocsin.cli._json import as_json
@@ -25,7 +26,6 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._output import Column
 from tocsin.cli._values import ParamType, check_silent, shown_pause, silent_option, until_option
-from tocsin.schedule import duration
 from tocsin.types import Queue, QueueKind, RateLimit
 lazy from tocsin.client import Client
 
@@ -40,11 +40,9 @@ class RateParam(ParamType):
     ) -> RateLimit | str:
         if value == "none" or isinstance(value, RateLimit):
             return cast("RateLimit | str", value)
-        runs, _, interval = str(value).partition("/")
         try:
-            return RateLimit(
-                int(runs), duration(interval if interval[:1].isdigit() else f"1{interval}")
-            )
+            runs, interval_ms = parse_rate(str(value))
+            return RateLimit(runs, timedelta(milliseconds=float(interval_ms)))
         except ValueError, OverflowError:
             self.fail(f"{value!r}: write RUNS/INTERVAL such as 10/s or 100/1m, or none", param, ctx)
 

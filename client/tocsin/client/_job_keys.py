@@ -61,6 +61,7 @@ class JobFields(TypedDict, total=False):
     max_concurrent_runs: int
     concurrency_key: str
     max_concurrent_per_key: int
+    rate: str
     exclusions: Sequence[str]
     on_excluded: OnExcluded | str
     notify: Notify | None

@@ -286,6 +286,9 @@ class Job:
             `max_concurrent_per_key`. A key that ends in `{{param.NAME}}` or `{{part}}` has that
             limit for each value.
         max_concurrent_per_key: The most runs with this key that can be leased at once. 0 means 1.
+        rate: The most attempts that start per interval, such as `5/1s`, evenly spaced. It applies
+            to each value of `concurrency_key`, or else to the job. The interval is 1s to 1d, with
+            at least one run a minute. Empty means no limit.
         exclusions: Calendars in the job's namespace that exclude times from its schedules. At most
             8.
         on_excluded: Whether an excluded occurrence is skipped or moved to the next allowed instant.
@@ -492,6 +495,7 @@ class Job:
     quiet_undone_count: int = 0
     hidden_undone_count: int = 0
     min_parts: int | None = None
+    rate: str = ""
 
     def __post_init__(self) -> None:
         # Policies may be given as strings. An unknown name raises ValueError.

@@ -10,6 +10,7 @@ from google.protobuf.descriptor import EnumDescriptor
 from google.protobuf.message import Message
 from msgspec.structs import replace
 
+from tocsin._input.rates import job_rate
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.admission import inference, params, pods, run_days
 from tocsin_node.admission.enums import from_proto
@@ -207,6 +208,7 @@ def job_spec(
         ),
         concurrency_key=job.concurrency_key,
         max_concurrent_per_key=_per_key(job, f"{field}.max_concurrent_per_key", faults),
+        rate=_rate(job.rate, f"{field}.rate", faults),
         notify=_notify(job, field, faults),
         description=_description(job.description, f"{field}.description", faults),
     )
@@ -451,6 +453,15 @@ def _priority(job: job_pb2.Job, field: str, faults: Violations) -> int:
     if not 0 <= job.priority <= 9:
         faults.expected(f"{field}.priority", job.priority, "0 (low) to 9 (high)")
     return job.priority
+
+
+def _rate(text: str, field: str, faults: Violations) -> str:
+    if text:
+        try:
+            job_rate(text)
+        except ValueError as error:
+            faults.add(field, str(error))
+    return text
 
 
 def _keep_runs(value: int, field: str, faults: Violations) -> int:

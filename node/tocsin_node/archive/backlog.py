@@ -49,7 +49,7 @@ def _started_late(run: Run) -> bool:
 
 def _is_limited(state: State, run: Run) -> bool:
     """Whether a limit may be why a run that has just ended started late."""
-    if run.template.concurrency_key:
+    if run.template.concurrency_key or run.template.rate:
         return True
     own = state.run_indexes.get(run.job)
     if own is not None and run.origin.child is not None:

@@ -74,6 +74,7 @@ TRAITS = {
     "inferred": Trait.NONE,
     "day_zone": Trait.NONE,
     "merges_days": Trait.OWN_PLAN,
+    "rate": Trait.GATE,  # The job's current rate applies to all its runs.
 }
 
 

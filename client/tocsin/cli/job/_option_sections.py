@@ -19,7 +19,7 @@ _SECTIONS = {
     "Alerts": "--must-succeed-within --finish-within --pause-after-failures",
     "Dependencies": "--after --needs --needs-timeout",
     "Priority and concurrency": """
-        --priority --max-concurrent --concurrency-key --max-per-key --hold-key
+        --priority --max-concurrent --concurrency-key --max-per-key --hold-key --rate
     """,
     "Input and metadata": "--param --content-type --description --label --keep-runs",
     "Shell commands": """

@@ -277,6 +277,8 @@ def _limit_fields(job: Job) -> list[tuple[str, str]]:
         fields.append(
             ("concurrency key", f"{job.concurrency_key}, at most {job.max_concurrent_per_key}")
         )
+    if job.rate:
+        fields.append(("rate", job.rate + " for each key" * ("{{" in job.concurrency_key)))
     return fields
 
 

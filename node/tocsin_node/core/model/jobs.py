@@ -148,6 +148,7 @@ class JobSpec(Record, frozen=True):
     hold_key: Annotated[bool | None, Since(13)] = None  # see rules/by_request/held_keys.py
     day_zone: Annotated[str, Since(14)] = ""  # the zone of its days, if no cron schedule has one
     merges_days: Annotated[bool, Since(14)] = False  # see rules/policies/same_day.py
+    rate: Annotated[str, Since(14)] = ""  # as written; no rule reads it, only the leader
 
     def infers(self, setting: str) -> bool:
         return any(each.setting == setting for each in self.inferred or ())

@@ -173,7 +173,7 @@ class JobClocks:
             return None  # It is in a backoff. A job may have thousands of those.
         start_ms = working_since_ms(run)
         allowance_ms = self.allowance.work_ms
-        if start_ms and self._has_lasted(run, start_ms, allowance_ms):
+        if start_ms and self._has_lasted(run, start_ms + self._rate_wait_ms(run), allowance_ms):
             return Expiry(start_ms, allowance_ms, run)
         return None
 
@@ -183,18 +183,28 @@ class JobClocks:
         due_ms = due_since_ms(run)
         moved_ms = progress_ms(run)
         start_ms = assigned_ms(run)
-        if start_ms and self._has_lasted(run, max(start_ms, moved_ms), allowance.run_ms):
+        run_ms = allowance.run_ms + self._rate_wait_ms(run)
+        if start_ms and self._has_lasted(run, max(start_ms, moved_ms), run_ms):
             return Expiry(start_ms, allowance.run_ms, run)
         if run.origin.child is not None:
             return None
         if continues_superseded(run):
             since_ms = due_ms
+        elif self._job.template.rate and not run.awaits_needs:
+            return None  # Other keys and priorities overtake a backlog; over_rate.py judges it.
         else:
             passes = self._baseline.passes
             since_ms = next((by_ms for later_ms, by_ms in passes if later_ms > due_ms), 0)
         if since_ms and self._has_lasted(run, max(since_ms, moved_ms), allowance.due_ms):
             return Expiry(due_ms, allowance.due_ms, run)
         return None
+
+    def _rate_wait_ms(self, run: Run) -> int:
+        """A run's latest wait to start, if its job has a rate. A snooze puts it last in line."""
+        if not self._job.template.rate or run.is_parent:
+            return 0
+        end_ms = run.lease.grant_time_ms if run.lease else self._watch.now_ms
+        return max(0, end_ms - run.ready_time_ms)
 
     def _is_excused(self, run: Run) -> bool:
         """Whether a run is only retrying, while others succeed and none waits behind it."""

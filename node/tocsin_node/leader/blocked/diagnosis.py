@@ -24,7 +24,7 @@ from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.updates import is_stale
-from tocsin_node.leader.blocked import falling_behind, kinds, stuck_keys
+from tocsin_node.leader.blocked import falling_behind, kinds, over_rate, stuck_keys
 from tocsin_node.leader.blocked.clocks import Clocks, Expiry, JobClocks
 from tocsin_node.leader.blocked.explanations import Explanations
 from tocsin_node.leader.blocked.kinds import EXAMPLES, RUNS_MAX, Stall
@@ -116,6 +116,7 @@ class Diagnosis:
     def verdict(self, job: Job, proposed: JobSpec | None = None) -> Verdict:
         spec = proposed or job.template
         held_up = self.progress.of(job)
+        behind = over_rate.of(self._state, job, self._now_ms) or falling_behind.of(self._state, job)
         stalls = [
             *self._of_hold(job),
             *self._of_offboarding(job),
@@ -123,7 +124,7 @@ class Diagnosis:
             *stuck_keys.held(self._state, job, self._now_ms),
             *self._of_runs(job, spec),
             *map(self._explanations.sparing_moving_work, filter(None, [held_up])),
-            *filter(None, [falling_behind.of(self._state, job)]),
+            *filter(None, [behind]),
             *map(_upstream_stall, self._upstream.of(job, spec)),
         ]
         if holds.is_retired(self._state, job.name):

@@ -29,7 +29,7 @@ from tocsin_node.leader.dispatch.paces import Paces
 from tocsin_node.leader.dispatch.picking import Picker
 from tocsin_node.leader.dispatch.placement import Batch, Placement
 from tocsin_node.leader.dispatch.prompts import ROUND_MS
-from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY, Offer, Ticket
+from tocsin_node.leader.dispatch.ready import BLOCKED, GRANTING, NOWHERE, READY, Offer, Ticket
 from tocsin_node.leader.dispatch.returns import Returns
 from tocsin_node.leader.dispatch.sessions import (
     Assigned,
@@ -192,6 +192,8 @@ class Dispatcher(LeaderLoop):
             return "its children are about to be created"
         if blocked and run.name in state.successes.unsent:
             return "a success waits for the subscription's other deliveries"
+        if self._waits_for_rate(run):
+            return explain.rate(state.jobs[run.job].template.rate, spec)
         if (engine := self._replica.engine).disk_low:
             return f"the leader, {engine.node_id}, is low on disk space (see raft.disk_min_free)"
         if self._picker.awaits_better_worker(run.name, self.sessions):
@@ -208,6 +210,13 @@ class Dispatcher(LeaderLoop):
             is_sharded=state.sharding.is_sharded,
             is_early=is_early,
         )
+
+    def _waits_for_rate(self, run: Run) -> bool:
+        ticket = self._placement.ticket_of(run.name)
+        if ticket is None or ticket.place is GRANTING:
+            return False
+        has_rate = bool(self._replica.state.jobs[run.job].template.rate)
+        return has_rate and self._placement.capacity.rates.room(ticket) <= 0
 
     def why_parts_are_unserved(self, parent: Run) -> str:
         """Explains why no worker takes a run's listed parts; "" if one may, or if none waits."""
@@ -234,6 +243,7 @@ class Dispatcher(LeaderLoop):
     def _on_start(self) -> None:
         self.begun_ms = self._replica.clock.elapsed_ms()
         state = self._replica.state
+        self._placement.capacity.rates.begin_term()
         self._placement.read_caps(state.access.namespaces)
         self._inherited = itertools.chain(list(state.leases), list(state.waiting))
 

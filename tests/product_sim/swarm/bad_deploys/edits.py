@@ -111,6 +111,8 @@ EDITS = (
     Edit("concurrency_key", STEPS, KEYED),
     Edit("hold_key", STEPS, {"hold_key": False}),
     Edit("max_concurrent_per_key", STEPS, {"max_per_key": 5}, KEYED),
+    Edit("rate", STEPS, {"rate": "1/1m"}),
+    Edit("rate", STEPS, {"rate": None}, {"rate": "1/1s"}),
     # Attempts
     Edit("retry", STEPS, {"max_attempts": 1}),
     Edit("retry", STEPS, {"max_attempts": 9}, {"max_attempts": 1}),
