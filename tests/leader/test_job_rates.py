@@ -125,7 +125,9 @@ async def test_a_start_does_not_revisit_the_backlog(limit, monkeypatch):
             await asyncio.sleep(0.3 * (number % 2))
             for item in items:
                 worker.send(
-                    completions={"items": [worker_pb2.Completions.Item(lease=item.lease, result=b"")]}
+                    completions={
+                        "items": [worker_pb2.Completions.Item(lease=item.lease, result=b"")]
+                    }
                 )
             await asyncio.sleep(0.01)
             frames = worker.context.frames
