@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.timeline import HOUR, Timeline, ms
 from tocsin_node.core import command as c
-from tocsin_node.core.model import Overlap, Param, ParamType
+from tocsin_node.core.model import Overlap, Param
 from tocsin_node.leader.blocked import over_rate
 
 JOB = "default/push"
@@ -18,7 +18,7 @@ def test_a_sample_tells_growth_from_a_campaign(monkeypatch, keys, per_hour, is_r
     monkeypatch.setattr(over_rate, "RUNS_READ", 150 + 2 * keys)
     t = Timeline()
     key = {"concurrency_key": "shop-{{param.shop}}", "max_concurrent_per_key": 2}
-    params = (Param("shop", ParamType.INTEGER),)
+    params = (Param("shop", "INTEGER"),)
     t.job(JOB, rate="1/1m", overlap=Overlap.ALLOW, params=params, **key)
     job = t.state.jobs[JOB]
 
