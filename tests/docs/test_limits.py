@@ -87,6 +87,19 @@ async def test_a_key_waits_for_its_retrying_run(team, command, expected):
     assert posted["acme"] == expected
 
 
+async def test_each_shop_has_its_own_rate(team):
+    pushed = []
+
+    def put(shop, product):
+        pushed.append(shop)
+        return SimpleNamespace(status_code=200, raise_for_status=lambda: None)
+
+    push = await declared(team, "push", shops=SimpleNamespace(put=put))
+    await team.client.trigger_many([push.prepare(shop, 1) for shop in "ab" * 8])
+    await team.cluster.advance(0.95)
+    assert sorted(pushed) == ["a"] * 5 + ["b"] * 5
+
+
 async def test_a_snooze_slows_down_only_its_own_key(team):
     pushed, refusals = [], [429] * 5  # more than the job has attempts
 

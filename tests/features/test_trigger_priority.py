@@ -1,4 +1,4 @@
-"""A trigger's own priority. Each test is judged by the order of its handler's calls."""
+"""Turns between jobs, and a trigger's priority. Each is judged by the order of handler calls."""
 
 import re
 
@@ -31,6 +31,15 @@ async def served(team):
     await team.cluster.serve(worker)
     await team.cluster.advance(5)
     return calls
+
+
+async def test_a_welcome_mail_does_not_wait_for_a_campaign(team):
+    await team.create("welcome")
+    await team.client.trigger_many(["mail"] * 30, request_id="campaign")
+    await team.cluster.advance(1)
+    await team.client.trigger("welcome", request_id="welcome")
+    campaign = [f"campaign-{number}" for number in range(30)]
+    assert await served(team) == [campaign[0], "welcome", *campaign[1:]]
 
 
 async def test_each_way_to_trigger_sets_the_priority(team):
