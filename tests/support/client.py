@@ -317,6 +317,9 @@ class _Runs(run_pb2_grpc.RunServiceServicer):
     async def GetRun(self, request: Any, context: Any) -> Any:  # type: ignore[override]  # noqa: N802
         return await _answered(self.node, request, context)
 
+    async def GetUpstream(self, request: Any, context: Any) -> Any:  # type: ignore[override]  # noqa: N802
+        return await _answered(self.node, request, context)
+
     async def CancelRuns(self, request: Any, context: Any) -> Any:  # type: ignore[override]  # noqa: N802
         return await _answered(self.node, request, context)
 

@@ -26,6 +26,12 @@ function start(id, { endpoints, slots }) {
       for (const name of input.reads ?? []) times[name]();
       return input;
     }),
+    async total(_, context) {
+      const upstream = await context.upstream();
+      const parts = await Array.fromAsync(upstream.parts());
+      const sum = parts.reduce((before, [, part]) => before + part.result, 0);
+      return [upstream.state, upstream.args, parts.map(([name]) => name), sum, (await upstream.part('a')).result];
+    },
     fail: announced(() => Promise.reject(new Error('broken'))),
     obey: announced((_, finished, { signal }) => Promise.race([finished, aborted(signal)])),
     linger: announced((_, finished, context) => finished.finally(context.finished)),

@@ -2,7 +2,7 @@
 
 The handlers are `echo`, which returns its arguments; `fail`; `obey`, which runs until it is stopped
 or finished; and `linger`, which runs until it is finished. `echo` first reads from its context what
-its argument `reads` lists: "time" or "period".
+its argument `reads` lists: "time" or "period". `total` adds up the parts of its upstream run.
 """
 
 import asyncio
@@ -57,7 +57,7 @@ class PythonWorker(ScriptedWorker):
 
     def start(self, *nodes, slots=SLOTS):
         self._worker = Worker([node.address for node in nodes], slots=slots)
-        for handler in self.echo, self.fail, self.obey, self.linger:
+        for handler in self.echo, self.fail, self.obey, self.linger, self.total:
             self._worker.add_handler(handler.__name__, handler)
         self._kit.serve(self._worker).task.add_done_callback(self._on_end)
 
@@ -76,6 +76,12 @@ class PythonWorker(ScriptedWorker):
         for name in arguments.get("reads", ()):
             getattr(ctx, {"time": "nominal_time", "period": "covers_to"}[name])
         return arguments
+
+    async def total(self, ctx):
+        upstream = await ctx.upstream_async()
+        parts = {name: part.result async for name, part in upstream.parts_async()}
+        one = await upstream.part_async("a")
+        return [upstream.state, upstream.args, list(parts), sum(parts.values()), one.result]
 
     async def fail(self, ctx):
         self._announce(ctx)

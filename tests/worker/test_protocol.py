@@ -17,7 +17,7 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 
 from tests.support.async_waiting import until
-from tests.support.client import PATIENCE, item
+from tests.support.client import PATIENCE, item, refuse
 from tests.support.javascript import needs_node
 from tests.support.scripted_workers import (
     SLOTS,
@@ -26,7 +26,7 @@ from tests.support.scripted_workers import (
     PythonWorker,
     name_of,
 )
-from tocsin.v1 import worker_pb2
+from tocsin.v1 import run_pb2, worker_pb2
 
 RUN = "default/report/20261129T070000Z"
 OTHER = "default/report/20261129T080000Z"
@@ -583,6 +583,51 @@ async def test_a_worker_without_a_node_drains_at_once(worker, node, stream):
     await node.stop()
     worker.drain()
     assert await worker.ended() == ""
+
+
+# The upstream run
+
+
+def upstream_with(last_page):
+    """Answers for an upstream run with the part `a` on its first page. Its first call fails."""
+
+    def outcome(name, result):
+        return {"run": f"default/up/1{name}", "state": "RUN_STATE_SUCCEEDED", "result": result}
+
+    async def answer(request, context):
+        assert (request.run, request.fencing_token) == (RUN, 9)
+        if not tried:
+            tried.append(request)
+            await refuse(context, grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
+        if request.page_token == "next":
+            if last_page is None:
+                await refuse(context, grpc.StatusCode.FAILED_PRECONDITION, "UPSTREAM_UNAVAILABLE")
+            return run_pb2.GetUpstreamResponse(outcomes=[outcome("@b", b"4") | last_page])
+        if request.WhichOneof("parts"):
+            token = "" if request.part else "next"
+            return run_pb2.GetUpstreamResponse(
+                outcomes=[outcome("@a", b"3")], next_page_token=token
+            )
+        return run_pb2.GetUpstreamResponse(
+            outcomes=[outcome("", b"")], payload=b'{"x": 1, "y": 1}', params='{"y": 2}'
+        )
+
+    tried = []
+    return answer
+
+
+async def test_a_follower_reads_every_page_and_repeats_a_call_that_found_no_leader(node, stream):
+    node.answer = upstream_with({})
+    report = await report_of(stream, assign(stream, "total"))
+    assert json.loads(report.result) == ["SUCCEEDED", {"x": 1, "y": 2}, ["a", "b"], 7, 3]
+
+
+@pytest.mark.parametrize(
+    "last_page", [None, {"state": "RUN_STATE_FAILED"}, {"result": b"", "result_error": "too large"}]
+)
+async def test_a_missing_part_or_result_fails_the_follower(node, stream, last_page):
+    node.answer = upstream_with(last_page)
+    assert await error_of(stream, assign(stream, "total")) == ("ResultUnavailable", True)
 
 
 # Parked sessions

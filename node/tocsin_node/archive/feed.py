@@ -17,6 +17,7 @@ from tocsin_node.core import schemas
 from tocsin_node.core.access import Offboarding
 from tocsin_node.core.model import Job, Run, namespace_of
 from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.pipelines.handovers import without_copy
 from tocsin_node.core.store.state import Edit, State
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import STEPS_PER_CHECK, TimeSlice
@@ -122,7 +123,7 @@ async def batches(
             else:
                 if not batch.runs or batch.runs[-1].source != entry.source:
                     batch.runs.append(RunGroup(entry.source, []))
-                batch.runs[-1].records.extend(records := list(map(_encode, part)))
+                batch.runs[-1].records.extend(records := _records(part))
                 batch.runs[-1].owners_ms.extend(_run_owners_ms(entry, part))
                 size += sum(map(len, records))
             if time_slice.expired():
@@ -159,3 +160,8 @@ def _run_owner_ms(entry: Entry, run: Run) -> int:
 
 def _owner_ms(entry: Entry, job: str) -> int:
     return mark.time_ms if entry.marks and (mark := entry.marks.get(namespace_of(job))) else 0
+
+
+def _records(runs: Sequence[Run]) -> list[bytes]:
+    """A follower's copy of its upstream run is left out, so that it ends with `run_retention`."""
+    return [_encode(without_copy(run) if run.origin.handover else run) for run in runs]

@@ -24,6 +24,18 @@ def was_given(param: Param, values: dict[str, object]) -> bool:
     return values.get(param.name, default) != default
 
 
+def with_defaults(params: tuple[Param, ...], given: dict[str, object]) -> dict[str, object]:
+    """The values that a run's handler receives, apart from dates that depend on the run."""
+    values = {}
+    for param in params:
+        if param.name in given:
+            typed = _typed(param.type, text_of(given[param.name]))  # An edit can change the type.
+            values[param.name] = given[param.name] if typed is None else typed
+        elif param.default is not None:
+            values[param.name] = _typed(param.type, param.default)
+    return values
+
+
 def allowed(param: Param, text: str) -> str | float | None:
     """Parses a parameter's value. Returns None if it violates the type, choices or bounds."""
     value = _typed(param.type, text)

@@ -30,7 +30,7 @@ ALLOWED = {
         TEAM[2:]: """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
             DeleteCalendar""",
         ("owner:red",): "ApplyAccess ListAccess RevokeToken",
-        ("worker:red",): "Session Standby Park AdvanceFence AppendLogs",
+        ("worker:red",): "Session Standby Park AdvanceFence AppendLogs GetUpstream",
         ROLES[:5]: "GetFence",
         ROLES[1:5]: "LocateLog",
         ROLES[:6]: "ListWorkers ListHosts ListQueues GetQueue ListDemand",

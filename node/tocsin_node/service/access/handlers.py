@@ -42,6 +42,12 @@ def require_namespace(access: Access, caller: Caller, claim: LeaseClaim, namespa
         raise caller.missing(Role.OPERATOR, namespace)
 
 
+def is_granted_alone(access: Access, queue: str, namespace: str) -> bool:
+    """Whether only one namespace may use a queue, so that the queue's workers are that team's."""
+    policies = access.policy(DEFAULT_NAMESPACE), *access.namespaces.values()
+    return {each.name for each in policies if queue in each.queues} == {namespace}
+
+
 class HandlerRights:
     """Checks the jobs of one call. The state must be current."""
 
@@ -84,8 +90,7 @@ class HandlerRights:
         if not self._caller.has(Role.WORKER, queue):
             name = self._caller.name
             raise _denied(f"job {job.name} is on a queue that {name} may not serve; {advice}")
-        policies = access.policy(DEFAULT_NAMESPACE), *access.namespaces.values()
-        if {each.name for each in policies if queue in each.queues} != {namespace}:
+        if not is_granted_alone(access, queue, namespace):
             raise _denied(
                 f"the queue of job {job.name} is not granted to namespace {namespace} alone, so a "
                 f"worker's credential may not trigger or cancel its runs; {advice}"

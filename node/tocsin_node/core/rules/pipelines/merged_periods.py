@@ -56,7 +56,8 @@ def run_ended(state: State, run: Run) -> None:
     if run.state is not RunState.SUCCEEDED or period is None or period.count <= 1:
         return
     uid = run.origin.key_uid or run.uid
-    merged = MergedPeriod(run.name, uid, run.origin, dates.rule_of_run(run))
+    origin = replace(run.origin, handover=None)
+    merged = MergedPeriod(run.name, uid, origin, dates.rule_of_run(run))
     state.merged_periods[run.job] = (*state.merged_periods.get(run.job, ()), merged)
 
 
