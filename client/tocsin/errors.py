@@ -182,7 +182,8 @@ class WaitTimeout(TocsinError, TimeoutError):
     """Awaited runs have not ended in time. They continue, so wait again or cancel them.
 
     Attributes:
-        runs: All the awaited runs, in order, as they were last seen.
+        runs: All the awaited runs, in order, as they were last seen. With `downstream`, only the
+            runs of the chains that were seen unfinished.
     """
 
     def __init__(self, message: str, *, runs: Sequence[Run]) -> None:

@@ -26,6 +26,8 @@ MESSAGES = _json.MESSAGES | {
     diagnostics.SetupWarning: job_pb2.SetupWarning,
     diagnostics.StateDigest: cluster_pb2.StateDigest,
     types.ArchiveReach: run_pb2.ArchiveReach,
+    types.Chain: run_pb2.Chain,
+    types.ChainStep: run_pb2.ChainStep,
     types.Losses: job_pb2.Losses,
 }
 # `tests/test_job_definition.py` covers the fields of a job, of which a change holds two.

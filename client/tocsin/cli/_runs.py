@@ -6,13 +6,23 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
+import click
+
 from tocsin._display import escape, last_line
 from tocsin._parts import LISTING
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _output
 from tocsin.cli._attempts import FailedAttempts, begins, snoozes
 from tocsin.errors import Unavailable, WaitTimeout
-from tocsin.types import Attempt, AttemptDetails, AttemptOutcome, DismissalRecord, Run, RunState
+from tocsin.types import (
+    Attempt,
+    AttemptDetails,
+    AttemptOutcome,
+    Chain,
+    DismissalRecord,
+    Run,
+    RunState,
+)
 lazy from tocsin._job_masking import masked_payload
 lazy from tocsin._specs.job_words import input_words
 lazy from tocsin.cli._options import Settings
@@ -29,19 +39,26 @@ def exit_code(run: Run) -> int:
     return _EXIT_CODES.get(run.state, EXIT_NOT_FINISHED)
 
 
-def wait_for(settings: Settings, client: Client, name: str, timeout: timedelta | None) -> Run:
-    """The run when it has ended, or as last seen when the time is up. Prints failed attempts."""
+def wait_for(
+    settings: Settings, client: Client, name: str, timeout: timedelta | None, *, downstream: bool
+) -> Run:
+    """The run when it has ended, or as last seen when the time is up. Prints failed attempts.
+
+    With `downstream`, it is the run that decides the chain's outcome, or an unfinished one.
+    """
     limit_s = None if timeout is None else timeout.total_seconds()
     try:
-        return client.wait_run(name, limit_s, progress=FailedAttempts().note)
+        return client.wait_run(name, limit_s, progress=FailedAttempts().note, downstream=downstream)
     except WaitTimeout as error:
         if error.runs:
             return error.runs[0]
         left_s = READ_WITHIN_S - (limit_s or 0)
         if left_s <= 0:
             raise Unavailable(str(error), hint="check tocsin cluster status") from None
+    if downstream:  # The first run alone would not show whether its chain has ended.
+        return wait_for(settings, client, name, timedelta(seconds=READ_WITHIN_S), downstream=True)
     with replace(settings, timeout_s=left_s).client() as quick:
-        return quick.get_run(name, with_archived=True)
+        return quick.get_run(name)
 
 
 def _event_fields(run: Run) -> list[tuple[str, str]]:
@@ -115,6 +132,15 @@ def print_run(run: Run) -> None:
     )
     if run.attempts:
         print_attempts(run)
+
+
+def print_chain(chain: Chain) -> None:
+    click.echo(f"\nchain: {chain.state}" + "; only its first steps are shown" * chain.truncated)
+    rows = [
+        [step.run or step.job, step.state, step.upstream or "-", step.problem or "-"]
+        for step in chain.steps
+    ]
+    _output.table(["STEP", "STATE", "AFTER", "PROBLEM"], rows, spare=("AFTER",))
 
 
 def shown_dismissal(record: DismissalRecord) -> str:

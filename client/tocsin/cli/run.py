@@ -5,7 +5,7 @@ import time
 from dataclasses import replace
 from datetime import timedelta
 from itertools import islice
-from typing import Literal
+from typing import Any, Literal
 
 import click
 
@@ -45,13 +45,14 @@ from tocsin.cli._runs import (
     exit_code,
     is_listing,
     output_of,
+    print_chain,
     print_run,
     took,
     wait_for,
 )
 from tocsin.cli._values import DURATION, KEY, key_option
 from tocsin.errors import ApiError, NotFound
-from tocsin.types import ArchiveReach, Run, RunCause, RunState
+from tocsin.types import ArchiveReach, Chain, Run, RunCause, RunState
 lazy from tocsin.client import Client
 
 LIST_LIMIT = 100
@@ -290,6 +291,8 @@ def _last(run: Run, field: str) -> str:
 def get(settings: Settings, /, *, name: str, key: str | None, stale: bool) -> None:
     """Show a run's state, why it is waiting or failed, and each attempt with its fencing token.
 
+    If it follows another run through `after`, or has started any, its chain is shown too.
+
     \b
     Examples:
       tocsin run get hello/20261129T070000Z
@@ -297,9 +300,26 @@ def get(settings: Settings, /, *, name: str, key: str | None, stale: bool) -> No
     """
     with settings.client() as client:
         found = read_run(client, name, key=key, stale=stale)
-    _output.show_object(
-        settings, lambda: as_json(found), name=found.name, text=lambda: print_run(found)
-    )
+        chain = _chain_of(client, found, stale=stale)
+
+    def data() -> dict[str, Any]:
+        return {**as_json(found), **({"chain": as_json(chain)} if chain else {})}
+
+    def text() -> None:
+        print_run(found)
+        if chain:
+            print_chain(chain)
+
+    _output.show_object(settings, data, name=found.name, text=text)
+
+
+def _chain_of(client: Client, found: Run, *, stale: bool) -> Chain | None:
+    """None for a run that has no other step, or that has just been evicted."""
+    try:
+        chain = client.get_chain(found.name, stale_ok=stale)
+    except NotFound:
+        return None
+    return chain if len(chain.steps) > 1 else None
 
 
 @run.command("output", short_help="Print a run's output.")
@@ -467,6 +487,12 @@ def print_change(settings: Settings, run: Run) -> None:
     metavar="DURATION",
     help="How long to wait.  [default: no limit]",
 )
+@click.option(
+    "--downstream",
+    is_flag=True,
+    help="Also wait for the runs that follow it through `after`. Print the first that did not "
+    "succeed, or else the last.",
+)
 @cluster_options
 @pass_settings
 @click.pass_context
@@ -478,6 +504,7 @@ def wait(
     name: str,
     key: str | None,
     timeout: timedelta | None,
+    downstream: bool,
 ) -> None:
     """Wait for a run to finish.
 
@@ -499,7 +526,7 @@ def wait(
         if timeout is not None:
             timeout = max(timedelta(), timeout - timedelta(seconds=time.monotonic() - began))
     with settings.client() as client:
-        ended = wait_for(settings, client, name, timeout)
+        ended = wait_for(settings, client, name, timeout, downstream=downstream)
     _output.show_object(
         settings, lambda: as_json(ended), name=ended.name, text=lambda: print_run(ended)
     )

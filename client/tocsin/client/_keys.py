@@ -13,7 +13,7 @@ from tocsin.v1 import job_pb2
 
 class KeyCalls(ServiceCalls):
     async def get_by_key(
-        self, job: str, key: str, *, stale_ok: bool = False, with_archived: bool = False
+        self, job: str, key: str | int, *, stale_ok: bool = False, with_archived: bool = True
     ) -> Run:
         """Returns the newest run that was triggered with a key. Needs the operator role.
 
@@ -38,7 +38,7 @@ class KeyCalls(ServiceCalls):
     async def cancel_by_key(
         self,
         job: str,
-        keys: str | Iterable[str],
+        keys: str | int | Iterable[str | int],
         reason: str = "",
         *,
         request_id: str | None = None,

@@ -36,7 +36,7 @@ CHECK_EVERY_S = 10.0  # between checks that a watched run still exists
 EVICTED_AFTER_S = 12.0  # for which a slow watch may still deliver a run that a poll cannot find
 ARCHIVED_WITHIN_S = 30.0  # for which an archive that is behind may still get an evicted run
 
-_UNANSWERED = (DeadlineExceeded, Overloaded, Unavailable)
+UNANSWERED = (DeadlineExceeded, Overloaded, Unavailable)
 _EVICTED = (
     "the run existed, but is no longer kept: it has ended, or its job was deleted; it may have "
     "succeeded, so check before you repeat its work"
@@ -62,7 +62,7 @@ async def read(source: Source, name: str, timeout: float | None) -> Run:
         WaitTimeout: no node answered in time.
     """
     try:
-        async with _within(timeout):
+        async with within(timeout):
             return await _read(source, name)
     except TimeoutError:
         message = f"could not read {name} from any node within {timeout:g} s"
@@ -91,7 +91,7 @@ async def ends(
             by_job.setdefault(run.job, []).append(run.name)
     waits = [_JobWait(source, job, set(waited), known, progress) for job, waited in by_job.items()]
     try:
-        async with _within(timeout, spent), asyncio.TaskGroup() as tasks:
+        async with within(timeout, spent), asyncio.TaskGroup() as tasks:
             for wait in waits:
                 wait.start(tasks)
     except TimeoutError:
@@ -100,10 +100,7 @@ async def ends(
         if any(wait.is_stale() for wait in waits):
             message = f"no current state of {_named(unended)} could be read within {timeout:g} s"
         else:
-            message = f"{_unended(unended)} after {timeout:g} s"
-            if unended[0].state is RunState.PENDING:
-                why = unended[0].state_reason or f"tocsin run get {unended[0].name} shows why"
-                message += f"; {why}"
+            message = still_unended(unended, timeout)
         raise WaitTimeout(message, runs=found) from None
     except BaseExceptionGroup as group:
         error = group.exceptions[0]
@@ -111,6 +108,15 @@ async def ends(
             error.hint = _not_readable(names)
         raise error from None
     return [known[name] for name in names]
+
+
+def still_unended(runs: list[Run], timeout: float | None) -> str:
+    """The message of a wait that has timed out."""
+    message = f"{_unended(runs)} after {timeout:g} s"
+    if runs[0].state is RunState.PENDING:
+        why = runs[0].state_reason or f"tocsin run get {runs[0].name} shows why"
+        message += f"; {why}"
+    return message
 
 
 def _not_readable(names: list[str]) -> str:
@@ -125,7 +131,7 @@ def _not_readable(names: list[str]) -> str:
     return hint
 
 
-def _within(timeout: float | None, spent: float = 0.0) -> asyncio.Timeout:
+def within(timeout: float | None, spent: float = 0.0) -> asyncio.Timeout:
     try:
         return asyncio.timeout(None if timeout is None else timeout - spent)
     except TypeError:
@@ -195,7 +201,7 @@ class _JobWait:
                 refusals += 1
                 if self._waited and refusals % 2 == 0:
                     await asyncio.sleep(PAUSE)
-            except _UNANSWERED:
+            except UNANSWERED:
                 await asyncio.sleep(PAUSE)
 
     def _receive(self, frame: RunChanges) -> None:
@@ -250,23 +256,7 @@ class _JobWait:
                         self._note(run)
 
     async def _read_again(self, name: str) -> Run:
-        """Reads a run that is known to have existed, and gives the archive time to catch up."""
-        give_up_at = time.monotonic() + ARCHIVED_WITHIN_S
-        while True:
-            try:
-                run = await _read(self._source, name)
-            except NotFound as error:
-                error.hint = _EVICTED
-                if error.metadata.get("archive") != "incomplete" or time.monotonic() > give_up_at:
-                    raise
-            else:
-                # An older record is the run's end from before a manual retry.
-                if not run.archived or run.revision >= self._known[name].revision:
-                    return run
-                if time.monotonic() > give_up_at:
-                    message = f"the archive has only an earlier end of {name}"
-                    raise NotFound(message, reason="RUN_NOT_FOUND", hint=_EVICTED)
-            await asyncio.sleep(PAUSE)
+        return await read_again(self._source, name, self._known[name].revision)
 
     def _note(self, run: Run) -> None:
         if run.name not in self._waited:
@@ -282,11 +272,31 @@ class _JobWait:
                     task.cancel()
 
 
+async def read_again(source: Source, name: str, revision: int = 0) -> Run:
+    """Reads a run that is known to have existed, and gives the archive time to catch up."""
+    give_up_at = time.monotonic() + ARCHIVED_WITHIN_S
+    while True:
+        try:
+            run = await _read(source, name)
+        except NotFound as error:
+            error.hint = _EVICTED
+            if error.metadata.get("archive") != "incomplete" or time.monotonic() > give_up_at:
+                raise
+        else:
+            # An older record is the run's end from before a manual retry.
+            if not run.archived or run.revision >= revision:
+                return run
+            if time.monotonic() > give_up_at:
+                message = f"the archive has only an earlier end of {name}"
+                raise NotFound(message, reason="RUN_NOT_FOUND", hint=_EVICTED)
+        await asyncio.sleep(PAUSE)
+
+
 async def _read(source: Source, name: str) -> Run:
     while True:
         try:
-            return await source.get_run(name, with_archived=True)
-        except _UNANSWERED:
+            return await source.get_run(name)
+        except UNANSWERED:
             await asyncio.sleep(PAUSE)
 
 

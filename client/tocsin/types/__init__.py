@@ -26,6 +26,7 @@ from tocsin.types._enums import (
     AfterCondition,
     RunState,
     RunCause,
+    ChainState,
     EventKind,
     AttemptOutcome,
     OccurrenceOutcome,
@@ -65,6 +66,7 @@ from tocsin.types._repairs import (
     RepairPlan,
     RepairStep,
 )
+from tocsin.types._chains import Chain, ChainStep
 from tocsin.types._history import ArchiveReach, JobChange
 from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange
 from tocsin.types._queues import NamespacePause, RateLimit, Queue
@@ -95,6 +97,9 @@ __all__ = [
     "AuditFaultKind",
     "Backfill",
     "Backup",
+    "Chain",
+    "ChainState",
+    "ChainStep",
     "Children",
     "ClusterStatus",
     "Dismissal",

@@ -109,6 +109,22 @@ class RunState(enum.StrEnum):
 _FINAL = frozenset({RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED})
 
 
+class ChainState(enum.StrEnum):
+    """The outcome of a run and of all the runs that follow it through `after`.
+
+    Attributes:
+        UNKNOWN: The known steps have succeeded, but one has no run, or the chain is truncated.
+        UNFINISHED: A step has yet to end.
+        SUCCEEDED: Every step has succeeded.
+        FAILED: A step has failed or was cancelled, and none is unfinished.
+    """
+
+    UNKNOWN = "UNKNOWN"
+    UNFINISHED = "UNFINISHED"
+    SUCCEEDED = "SUCCEEDED"
+    FAILED = "FAILED"
+
+
 class RunCause(enum.StrEnum):
     """Why a run was created.
 

@@ -157,6 +157,11 @@ def _reads_its_time(job: Job) -> bool:
     metavar="DURATION",
     help="Time limit for --wait.  [default: no limit]",
 )
+@click.option(
+    "--downstream",
+    is_flag=True,
+    help="With --wait, also wait for the runs that follow it through `after`.",
+)
 @global_options
 @pass_settings
 @click.pass_context
@@ -183,6 +188,7 @@ def trigger(
     request_id: str | None,
     wait: bool,
     wait_timeout: timedelta | None,
+    downstream: bool,
 ) -> None:
     """Run a job now or later, regardless of its schedule, and print the run.
 
@@ -201,6 +207,8 @@ def trigger(
     """
     if wait_timeout is not None and not wait:
         raise click.UsageError("--wait-timeout needs --wait")
+    if downstream and not wait:
+        raise click.UsageError("--downstream needs --wait")
     if keep_existing and key is None:
         raise click.UsageError("--keep-existing needs --key")
     if keep_unfinished and key is None:
@@ -285,7 +293,7 @@ def trigger(
             _output.note(missing)
         if wait:
             _output.note(f"waiting for {run.name}")
-            run = wait_for(settings, client, run.name, wait_timeout)
+            run = wait_for(settings, client, run.name, wait_timeout, downstream=downstream)
     _output.show_object(
         settings,
         lambda: as_json(run),

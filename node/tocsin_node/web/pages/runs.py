@@ -81,15 +81,18 @@ async def _find(view: View, terms: list[str]) -> Any:
 
 
 async def run(view: View) -> Response:
-    request = run_pb2.GetRunRequest(name=view.name, with_payload=True, with_archived=True)
+    request = run_pb2.GetRunRequest(
+        name=view.name, with_payload=True, with_archived=True, with_chain=True
+    )
     try:
-        found = (await view.get(request)).run
+        answer = await view.get(request)
     except NotFound:
         # An entry of undone work outlives its run, so its link also has the scheduled time.
         if not view.query("at"):
             raise
         job_page = "/jobs/" + view.name.rpartition("/")[0]
         return RedirectResponse(view.link(job_page, at=view.query("at")), 303)
+    found = answer.run
     try:
         about = await view.get(job_pb2.GetJobRequest(name=view.name.rpartition("/")[0]))
         job, has_dependants = about.job, bool(about.dependants)
@@ -112,6 +115,7 @@ async def run(view: View) -> Response:
         latest_time=latest_time,
         problem=problem,
         run=found,
+        chain=answer.chain,
         offered=undone_buttons.of_run(found, stuck),
         stuck=stuck,
         key_term=key_term(found.key),

@@ -50,7 +50,8 @@ async def cancel(view: View, asked: Asked) -> Plan:
 
 async def reschedule(view: View, asked: Asked) -> Plan:
     """Asks only before a timer starts early. The page has already shown any other new time."""
-    run = (await view.call(run_pb2.GetRunRequest(name=asked.request.name))).run
+    request = run_pb2.GetRunRequest(name=asked.request.name, with_archived=False)
+    run = (await view.call(request)).run
 
     def done(answers: Sequence[Any]) -> Outcome:
         if asked.request.HasField("due_time"):
