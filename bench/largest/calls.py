@@ -1,6 +1,7 @@
 """The costliest valid requests of each RPC that a team may call, except a worker's session."""
 
 import asyncio
+import contextlib
 import hashlib
 import json
 import uuid
@@ -29,6 +30,7 @@ from bench.largest.team import (
     minutes,
     short_names,
 )
+lazy from bench.largest import frames
 
 
 class Call(NamedTuple):
@@ -120,6 +122,19 @@ async def _with_timers(team: Team) -> str:
     await team.store([job(name, overlap_policy="OVERLAP_POLICY_ALLOW")])
     await team.trigger(name, 10_000, **LATER)
     return name
+
+
+async def _upstream_parts(team: Team) -> Fields:
+    """Leases the follower of the run with the most parts. The lease outlasts its session."""
+    if not team.follower_lease:
+        hello = HELLO | {"instance_id": "follow", "handlers": ["follow"], "held": []}
+        with contextlib.closing(frames.Session(team)) as session:
+            await session.send("hello", frames.encoded("hello", hello))
+            (lease,) = await session.take(1)
+            renewal = {"seq": frames.MEASURED_SEQ, "items": [{"lease": lease}]}
+            await session.send("heartbeat", frames.encoded("heartbeat", renewal))
+        team.follower_lease = {"run": lease.run, "fencing_token": lease.fencing_token}
+    return team.follower_lease | {"page_token": ""}
 
 
 async def _job_to_delete(team: Team) -> Fields:
@@ -316,6 +331,7 @@ CALLS = (
         "every list",
         {"calendar": data.calendar(CALENDARS[0], 9), "count": BATCH},
     ),
+    Call("RunService/GetUpstream", "a page of 10,000 parts", _upstream_parts),
     Call("FenceService/GetFence", "none", {"resource": f"{NAME}/none"}, "NOT_FOUND"),
     Call(
         "FenceService/AdvanceFence",

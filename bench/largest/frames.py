@@ -21,7 +21,7 @@ _ANSWERS = {
     "completions": "completion_acks",
     "checkpoints": "checkpoint_acks",
 }
-_MEASURED_SEQ = 1_000_000
+MEASURED_SEQ = 1_000_000
 
 Leases = Sequence[worker_pb2.Lease]
 
@@ -44,7 +44,7 @@ class Frame(NamedTuple):
 
 def _each(**fields: Any) -> Callable[[Leases], Fields]:
     def frame(leases: Leases) -> Fields:
-        return {"seq": _MEASURED_SEQ, "items": [{"lease": each, **fields} for each in leases]}
+        return {"seq": MEASURED_SEQ, "items": [{"lease": each, **fields} for each in leases]}
 
     return frame
 
@@ -63,7 +63,7 @@ def _successes(leases: Leases) -> Fields:
         for each in leases[:200]
     ]
     successes = {"runs": runs, "fencing_tokens": tokens, "results": [b"x" * 3_600] * len(runs)}
-    return {"seq": _MEASURED_SEQ, "successes": successes, "logs": {"chunks": chunks}}
+    return {"seq": MEASURED_SEQ, "successes": successes, "logs": {"chunks": chunks}}
 
 
 _CREDIT = {"slots": 10_000, "prefetch": 1, "prefetch_handlers": HELLO["handlers"]}
@@ -115,10 +115,10 @@ class Session:
         """Sends a frame, and waits until the leader has answered it or a later heartbeat."""
         await self._write(data)
         if kind not in _ANSWERS:
-            await self._write(encoded("heartbeat", {"seq": _MEASURED_SEQ}))
+            await self._write(encoded("heartbeat", {"seq": MEASURED_SEQ}))
         while (
-            getattr(await self._next(_ANSWERS.get(kind, "heartbeat_ack")), "seq", _MEASURED_SEQ)
-            != _MEASURED_SEQ
+            getattr(await self._next(_ANSWERS.get(kind, "heartbeat_ack")), "seq", MEASURED_SEQ)
+            != MEASURED_SEQ
         ):
             pass
         if kind == "hello":
@@ -148,7 +148,7 @@ class Session:
 
     async def _beat(self) -> None:
         with contextlib.suppress(Exception):  # The reader reports the end of the session.
-            for seq in range(1, _MEASURED_SEQ):
+            for seq in range(1, MEASURED_SEQ):
                 await asyncio.sleep(1)
                 await self._write(encoded("heartbeat", {"seq": seq}))
 

@@ -40,6 +40,7 @@ SCRIPT = f"{NAME}/script"  # a script of the largest size, with a page of edits
 ROOT = f"{NAME}/root"  # has the most jobs `after` it
 HEAD = f"{NAME}/head"  # the top of the largest pipeline that can be repaired
 PARTS = f"{NAME}/parts"  # has a failed run with the most parts
+FOLLOWER = f"{NAME}/follower"  # waits after that run
 TIMERS = f"{NAME}/timers"  # has 10,000 keyed timers
 FAILING = [f"{NAME}/failing{number}" for number in range(4)]  # each has the most undone work
 
@@ -55,6 +56,7 @@ class Team:
         self.credentials = credentials.read(cluster.scratch.credentials)
         self.metadata = (("authorization", f"Bearer {token}"),)
         self.parts_run = ""
+        self.follower_lease: Fields = {}
         self._numbers = itertools.count()
         self._channels: dict[str, grpc.aio.Channel] = {}
         self.leader, self.term = "", 0
@@ -266,6 +268,9 @@ async def _fail_runs(team: Team) -> None:
 
     parts = job(PARTS, handler="fail", parts={"count": 10_000})
     await team.store([parts, *(minutely(name, handler="fail") for name in FAILING)])
+    after = [{"job": PARTS, "condition": "AFTER_CONDITION_FAILURE"}]
+    ten_minutes = timedelta(minutes=10)
+    await team.store([job(FOLLOWER, handler="follow", after=after, lease_duration=ten_minutes)])
     (team.parts_run,) = await team.trigger(PARTS, 1)
     for name in FAILING:
         await team.call(

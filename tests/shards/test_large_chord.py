@@ -47,6 +47,17 @@ async def reading(endpoints):
         await process.wait()
 
 
+async def first_run(client, job):
+    runs = []
+
+    async def has_one():
+        runs.extend([run async for run in client.list_runs(job)])
+        return bool(runs)
+
+    await until(has_one, f"a run of {job}", within_s=WITHIN_S, every_s=0.2)
+    return runs[0]
+
+
 async def test_a_total_over_10000_parts(tmp_path, monkeypatch):
     options = {"nodes": 3, "more": SETTINGS, "timeout": "[3s, 5s]"}
     async with sharded(tmp_path, **options) as cluster:
@@ -78,7 +89,8 @@ async def test_a_total_over_10000_parts(tmp_path, monkeypatch):
             await client.trust_clock("n1")
             async with metering(endpoints, set()), reading(endpoints):
                 await client.repair_undone("pay/")
-                follower = await client.wait_for_run(parent.name, WITHIN_S, downstream=True)
+                follower = await first_run(client, "pay/total")
+                (follower,) = await client.wait_for_runs([follower], WITHIN_S)
 
     assert follower.state == "SUCCEEDED", follower.attempts
     assert follower.create_time - parent.create_time > timedelta(days=9)

@@ -25,13 +25,19 @@ def may_pass(state: State, upstream: Run, job: str) -> bool:
     return is_own and not offboarding.is_earlier(state, upstream)
 
 
-def given_to(state: State, follower: Run, ended: Run) -> Run:
+def offered_by(state: State, ended: Run) -> Handover | None:
+    """The copy that all the followers of a run share in memory."""
+    if state.schema < schemas.FOLLOWS_EACH_DAY or state.job(ended.job) is None:
+        return None
+    return copy_of(ended, state.payload_of(ended))
+
+
+def given_to(state: State, follower: Run, ended: Run, copy: Handover | None) -> Run:
     """A new follower with its copy, if it can read one and the limit on payloads has room."""
-    if state.schema < schemas.FOLLOWS_EACH_DAY or follower.template.handler in BUILT_IN_HANDLERS:
+    if copy is None or follower.template.handler in BUILT_IN_HANDLERS:
         return follower
     if not may_pass(state, ended, follower.job):
         return follower
-    copy = copy_of(ended, state.payload_of(ended))
     if capacity.refusal(state, shares.PAYLOADS, follower.job, copy.size_bytes) is not None:
         return follower
     return replace(follower, origin=replace(follower.origin, handover=copy))
