@@ -10,63 +10,65 @@ The first command creates the tables and places an order. Its transaction also s
 the table `outbox`, and the job `relay` sends that to Tocsin. See docs/guide/recipes.md.
 """
 
-import enum
 import functools
-import json
 import os
 import sys
-import time
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import psycopg
 from psycopg.rows import namedtuple_row
 
-from tocsin import Client, Context, JobFunction, Permanent, Trigger, Worker
+from tocsin import Client, Context, JobFunction, Permanent, Worker, outbox
 from tocsin.idempotency import create_table, once
+from tocsin.outbox import Entry, Place
 
-# The checks on size keep one row from making a whole batch too large to send.
 TABLES = """
 CREATE TABLE IF NOT EXISTS outbox (
-    request_id  UUID PRIMARY KEY DEFAULT gen_random_uuid(),
-    position    BIGINT GENERATED ALWAYS AS IDENTITY,
-    job         VARCHAR(127) NOT NULL,
-    payload     TEXT CHECK (octet_length(payload) <= 524288),
-    params      JSON NOT NULL DEFAULT '{}' CHECK (octet_length(params::text) <= 524288),
-    order_key   TEXT,
-    create_time TIMESTAMPTZ NOT NULL DEFAULT now(),
-    send_time   TIMESTAMPTZ NOT NULL DEFAULT now(),
+    id          BIGINT GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    job         TEXT NOT NULL,
+    request_id  TEXT NOT NULL,
+    request     BYTEA NOT NULL,
+    is_cancel   BOOLEAN NOT NULL,
+    order_lane  BIGINT,
+    timer_lane  BIGINT,
+    days        TEXT NOT NULL,
+    create_time TIMESTAMPTZ NOT NULL DEFAULT statement_timestamp(),
     error       TEXT
 );
-CREATE INDEX IF NOT EXISTS outbox_order ON outbox (order_key, position);
+CREATE INDEX IF NOT EXISTS outbox_order ON outbox (order_lane, id);
+CREATE INDEX IF NOT EXISTS outbox_timer ON outbox (timer_lane, id);
 CREATE TABLE IF NOT EXISTS orders (
     id            BIGINT GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     email         TEXT NOT NULL,
     confirmations INT NOT NULL DEFAULT 0
 );
 """
-
-# Only the first row of each key is due, because Tocsin could refuse it and accept the next.
-# New rows come first, so that any number of refused rows cannot hold up those of other keys.
-DUE_ROWS = """
-SELECT request_id::text, job, payload, params, order_key FROM outbox
-WHERE send_time <= now() AND NOT EXISTS (
-    SELECT FROM outbox AS earlier
-    WHERE earlier.order_key = outbox.order_key AND earlier.position < outbox.position
-)
-ORDER BY error IS NOT NULL, position
-LIMIT 1000
+INSERT = """
+INSERT INTO outbox (job, request_id, request, is_cancel, order_lane, timer_lane, days)
+VALUES (%(job)s, %(request_id)s, %(request)s, %(is_cancel)s, %(order_lane)s, %(timer_lane)s,
+        %(days)s)
 """
-INSERT = "INSERT INTO outbox (job, payload, params, order_key) VALUES (%s, %s, %s, %s)"
-POSTPONE = """
-UPDATE outbox SET error = %s, send_time = now() + interval '1 minute' WHERE request_id = %s
+PAGE = """
+SELECT id, order_lane, timer_lane, error IS NOT NULL FROM outbox
+WHERE id > %s ORDER BY id LIMIT %s
+"""
+IN_LANES = """
+SELECT id, order_lane, timer_lane, error IS NOT NULL FROM outbox
+WHERE (order_lane = ANY(%s) OR timer_lane = ANY(%s)) AND id <= %s ORDER BY id LIMIT %s
+"""
+LOAD = """
+SELECT id, job, request_id, request, is_cancel, order_lane, timer_lane, days,
+       extract(epoch FROM statement_timestamp() - create_time)::float AS age
+FROM outbox WHERE id = ANY(%s)
 """
 OLD_ROWS = """
-SELECT count(*) OVER () AS total, request_id, job, error FROM outbox
+SELECT count(*) OVER () AS total, id, job, error FROM outbox
 WHERE create_time < now() - interval '5 minutes'
-ORDER BY position
+ORDER BY id
 LIMIT 1
 """
-RELAY_SECONDS = 10  # how long one run of the relay continues with the next rows of keys
 
 worker = Worker(app="outbox", namespace="shop", slots=4)
 
@@ -77,25 +79,23 @@ def client() -> Client:
     return Client()
 
 
-def connect() -> psycopg.Connection[Any]:
+def connect(*, autocommit: bool = False) -> psycopg.Connection[Any]:
     # Prepared statements can fail behind a pooler such as PgBouncer.
-    url = os.environ["DATABASE_URL"]
-    return psycopg.connect(url, row_factory=namedtuple_row, prepare_threshold=None)
+    return psycopg.connect(
+        os.environ["DATABASE_URL"],
+        autocommit=autocommit,
+        row_factory=namedtuple_row,
+        prepare_threshold=None,
+    )
 
 
 def enqueue(db: psycopg.Connection[Any], job: JobFunction[..., Any], /, **arguments: Any) -> None:
     """Stores a trigger in the caller's transaction. Wrong arguments raise at once."""
-    trigger = job.prepare(**arguments)
-    if trigger != Trigger(trigger.job, trigger.payload, trigger.params):
-        raise TypeError("the outbox stores only arguments, and no option such as a delay or key")
-    payload = None if trigger.payload is None else trigger.payload.decode()
-    params = json.dumps(trigger.params or {}, default=plain)
-    db.execute(INSERT, [trigger.job, payload, params, job.order_key(**arguments) or None])
+    db.execute(INSERT, outbox.trigger_entry(job, **arguments).columns())
 
 
-def plain(value: object) -> object:
-    """A parameter's value that JSON has no type for, such as a date."""
-    return value.value if isinstance(value, enum.Enum) else str(value)
+def enqueue_cancel(db: psycopg.Connection[Any], job: JobFunction[..., Any], key: str) -> None:
+    db.execute(INSERT, outbox.cancel_entry(job, key).columns())
 
 
 def place_order(db: psycopg.Connection[Any], email: str) -> int:
@@ -114,52 +114,36 @@ def confirm(ctx: Context, order_id: int) -> None:
             )
 
 
-@worker.job(fixed_delay="1s", retry_initial="1s", attempt_timeout="1m", priority=9)
-def relay() -> None:
-    """Sends the rows that are due, and deletes those that Tocsin has accepted.
+@dataclass
+class Store:
+    """The queries of `tocsin.outbox.Store`, on a connection in autocommit mode."""
 
-    It remembers no place, so rows may commit in any order. It does not lock the rows that it sends,
-    because a request ID creates one run however many relays send it.
-    """
-    deadline = time.monotonic() + RELAY_SECONDS
-    with connect() as db:
-        while time.monotonic() < deadline:
-            accepted = relay_batch(db)
-            db.commit()
-            if not any(row.order_key for row in accepted):
-                break  # No key has a next row that has just become due.
+    db: psycopg.Connection[Any]
 
+    def __str__(self) -> str:
+        return "the outbox"
 
-def relay_batch(db: psycopg.Connection[Any]) -> list[Any]:
-    """Returns the rows that Tocsin has accepted."""
-    rows = db.execute(DUE_ROWS).fetchall()
-    errors = send(rows)
-    accepted = [row for row in rows if row.request_id not in errors]
-    request_ids = [row.request_id for row in accepted]
-    db.execute("DELETE FROM outbox WHERE request_id = ANY(%s)", [request_ids])
-    for request_id, error in errors.items():
-        print(f"row {request_id} was refused: {error}")
-        db.execute(POSTPONE, [error, request_id])
-    return accepted
+    def page(self, after_id: int, limit: int) -> list[Place]:
+        return [Place(*row) for row in self.db.execute(PAGE, [after_id, limit])]
+
+    def in_lanes(self, lanes: Collection[int], last_id: int, limit: int) -> list[Place]:
+        rows = self.db.execute(IN_LANES, [list(lanes), list(lanes), last_id, limit])
+        return [Place(*row) for row in rows]
+
+    def load(self, ids: Sequence[int]) -> dict[int, Entry]:
+        return {id: Entry(*values) for id, *values in self.db.execute(LOAD, [list(ids)])}
+
+    def settle(self, accepted: Sequence[int], refused: Mapping[int, str]) -> None:
+        self.db.execute("DELETE FROM outbox WHERE id = ANY(%s)", [list(accepted)])
+        update = "UPDATE outbox SET error = %s WHERE id = %s AND error IS DISTINCT FROM %s"
+        for id, error in refused.items():
+            self.db.execute(update, [error, id, error])
 
 
-def trigger_of(row: Any) -> Trigger:
-    payload = None if row.payload is None else row.payload.encode()
-    return Trigger(row.job, payload, row.params, request_id=row.request_id)
-
-
-def send(rows: list[Any]) -> dict[str, str]:
-    """Triggers a run for each row, and returns the errors by request ID."""
-    triggers = [trigger_of(row) for row in rows]
-    runs = client().trigger_many(triggers, check=False)
-    with_run = {run.name.rpartition("/manual-")[2] for run in runs}
-    without_run = [row.request_id for row in rows if row.request_id not in with_run]
-    return {
-        request_id: f"{refusal.reason}: {refusal.message}"
-        for request_id, refusal in zip(without_run, runs.refused, strict=True)
-        # This reason means that the row was accepted before, and its run has left the history.
-        if refusal.reason != "RUN_NOT_FOUND"
-    }
+@worker.job(fixed_delay="1s", retry_initial="1s", priority=9)
+def relay(ctx: Context) -> None:
+    with connect(autocommit=True) as db:
+        outbox.relay(ctx, client(), [Store(db)])
 
 
 @worker.job(every="5m")
@@ -169,8 +153,8 @@ def check_outbox() -> None:
         oldest = db.execute(OLD_ROWS).fetchone()
     if oldest:
         raise Permanent(
-            f"outbox rows older than 5 minutes: {oldest.total}; the oldest is "
-            f"{oldest.request_id}, for {oldest.job}: {oldest.error or 'not sent yet'}"
+            f"outbox rows older than 5 minutes: {oldest.total}; the oldest is row "
+            f"{oldest.id}, for {oldest.job}: {oldest.error or 'not sent yet'}"
         )
 
 

@@ -25,6 +25,7 @@ SECTIONS = {
     "Fencing and idempotency": ("fencing", "idempotency"),
     "Webhooks": ("webhooks",),
     "Django": ("django",),
+    "Outbox": ("outbox",),
     "Testing": ("testing",),
 }
 # Modules that define or export internals too. Only the names that `tocsin` exports are listed.

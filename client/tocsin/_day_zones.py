@@ -15,8 +15,11 @@ DEPTH_MAX = 32  # the upstream jobs that are searched
 def own_zone(job: Job) -> str:
     """The name of the zone, unless the job takes its days from `upstream_of`."""
     named = next((zone for zone in map(today_zone, job.params) if zone is not None), "")
-    if named:
-        return named
+    return named or schedule_zone(job)
+
+
+def schedule_zone(job: Job) -> str:
+    """The zone of a parameter that names none, in a run that has no upstream run."""
     if job.schedules and isinstance(first := job.schedules[0], Cron):
         return first.time_zone or "UTC"
     return job.day_zone or "UTC"

@@ -14,7 +14,15 @@ APPLICATION, USER = "application", "user"
 BARE_LABEL = "tocsin.bare-name"
 # Marks a job that was stored with a decorator above `@worker.job`, which no setting would show.
 BYPASSED_LABEL = "tocsin.bypassed-decorator"
+# Marks a job that Tocsin declares for an application. Its value is the kind, such as RELAY. No
+# programmer has named such a job, so it is neither the old nor the new job of a rename.
+GENERATED_LABEL = "tocsin.generated"
+RELAY = "relay"
 LABELS_MAX = 32  # as in the nodes
+
+
+def is_generated(job: Job) -> bool:
+    return GENERATED_LABEL in job.labels
 
 
 def with_owner(job: Job, owner: str) -> Job:

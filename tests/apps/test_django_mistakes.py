@@ -205,7 +205,7 @@ def test_trigger_on_commit_refuses_what_no_cluster_accepts(run):
 
         with transaction.atomic():
             for options, text, message in [
-                ({"request_id": "order:7"}, "a", "request_id"),
+                ({"request_id": "a" * 2_000}, "a", "request_id"),
                 ({"delay": "367d"}, "a", "366 days"),
                 ({"delay": -1}, "a", "366 days"),
                 ({"at": datetime.now(UTC) + timedelta(days=400)}, "a", "366 days"),

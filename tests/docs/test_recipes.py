@@ -4,6 +4,7 @@ tests/system/test_outbox.py tests the page's first section.
 """
 
 import asyncio
+import contextlib
 import functools
 import hmac
 import importlib
@@ -20,7 +21,7 @@ from click.testing import CliRunner
 from tests.docs.pages import ROOT, block
 from tests.support.modules import new_module
 from tests.support.postgres import running_pgbouncer, running_postgres
-from tocsin import Context, Unavailable
+from tocsin import Context, Snooze, Unavailable
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.testing import Cluster, run_handler
@@ -333,7 +334,8 @@ def outbox(shop, monkeypatch):
 
 
 async def relay(shop, outbox):
-    await asyncio.to_thread(outbox.relay)
+    with contextlib.suppress(Snooze):
+        await asyncio.to_thread(run_handler, outbox.relay)
     await shop.cluster.advance(1)
 
 
@@ -378,7 +380,6 @@ async def test_an_event_that_is_delivered_only_once_outlasts_a_refusal(shop, out
     await shop.cluster.client.delete_job("shop/credit")
     status = await deliver("a")
     await shop.module.worker.sync_async()
-    shop.sql("UPDATE outbox SET send_time = now()")
     await relay(shop, outbox)
     assert (status, len(shop.calls), balance(shop)) == (202, 1, 100)
 

@@ -20,6 +20,7 @@ from tocsin_node.verify.scratch import Scratch
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "django_shop"
 WITHIN = 90
 RUNS = 18
+SCHEDULED = "count_orders", "count_unconfirmed", "shop-outbox"
 
 EXTRA_JOBS = """
 
@@ -93,7 +94,6 @@ from django.db import transaction
 from shop.jobs import confirm_order
 from shop.orders import place_order
 from tocsin import Client
-from tocsin.django import trigger_on_commit
 
 with transaction.atomic():
     place_order("rolled-back@example.com")
@@ -101,7 +101,7 @@ with transaction.atomic():
 with transaction.atomic():
     place_order("kept@example.com")
     try:
-        trigger_on_commit(confirm_order, order=1)
+        confirm_order.trigger(order=1)
     except TypeError:
         print("refused before the commit")
     print("runs before the commit:", len(list(Client().list_runs("default/confirm_order"))))
@@ -193,7 +193,7 @@ def test_the_worker_survives_database_restarts(deployed):
     project, client = deployed
     project.jobs.write_text(project.jobs.read_text() + EXTRA_JOBS)
     project.manage("tocsin_sync")
-    for job in ("count_orders", "count_unconfirmed"):  # no attempts while the database is down
+    for job in SCHEDULED:  # no attempts while the database is down
         client.delete_job(job, cancel_active_runs=True)
     with project.worker():
         result(client, "leave_open")
@@ -217,7 +217,7 @@ def test_connections_are_reused_and_end_with_their_threads(deployed):
     project, client = deployed
     project.jobs.write_text(project.jobs.read_text() + EXTRA_JOBS + THREADED_JOBS)
     project.manage("tocsin_sync")
-    for job in ("count_orders", "count_unconfirmed"):
+    for job in SCHEDULED:
         client.delete_job(job, cancel_active_runs=True)
     with project.worker():
         result(client, "in_threads")
@@ -235,7 +235,7 @@ def test_the_example_runs_and_is_redeployed(deployed):
     project.manage("tocsin_sync", "--dry-run")
     assert names(client) == {"foreign"}
     project.manage("tocsin_sync")
-    first = {"foreign", "count_orders", "count_unconfirmed", "confirm_order"}
+    first = {"foreign", "confirm_order", *SCHEDULED}
     assert names(client) == first
     with project.worker():
         printed = project.manage("shell", "--command", PLACE_ORDERS)
@@ -271,7 +271,13 @@ def test_the_example_runs_and_is_redeployed(deployed):
     project.jobs.write_text(new)
     with project.worker():
         project.manage("tocsin_sync")
-        assert names(client) == {"foreign", "total_orders", "heartbeat", "confirm_order"}
+        assert names(client) == {
+            "foreign",
+            "total_orders",
+            "heartbeat",
+            "confirm_order",
+            "shop-outbox",
+        }
         assert result(client, "total_orders") == 1
         until(lambda: client.get_job("heartbeat").last_run_state == RunState.SUCCEEDED)
         for run in list(client.list_runs()):

@@ -4,6 +4,7 @@ Kills use real nodes and workers. The other tests use virtual time, and call the
 """
 
 import asyncio
+import contextlib
 import enum
 import functools
 import importlib
@@ -15,16 +16,16 @@ import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date
+from unittest import mock
 
-import psycopg
 import pytest
 
 from tests.docs.pages import ROOT, block, blocks
 from tests.support import waiting
 from tests.support.cluster import running
 from tests.support.postgres import running_pgbouncer, running_postgres
-from tocsin import ApiError, Client, Permanent, Worker
-from tocsin.testing import Cluster
+from tocsin import ApiError, Client, Permanent, Snooze, Worker
+from tocsin.testing import Cluster, run_handler
 
 EXAMPLES = ROOT / "examples"
 CONFIRM = "shop/confirm"
@@ -37,6 +38,11 @@ def record(ctx):
     os.write(1, f"\\ncall of {ctx.run} attempt {ctx.attempt}\\n".encode())
 
 worker.run()
+"""
+BLOCK_DELETIONS = """
+CREATE OR REPLACE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql
+AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RAISE lock_not_available; END';
+CREATE OR REPLACE TRIGGER wait BEFORE DELETE ON outbox FOR EACH ROW EXECUTE FUNCTION wait()
 """
 
 
@@ -66,7 +72,7 @@ def outbox(postgres, monkeypatch):
 
 def query(outbox, statement, *values):
     with outbox.connect() as db:
-        cursor = db.execute(statement, values)
+        cursor = db.execute(statement, values or None)
         return [row[0] for row in cursor] if cursor.description else None
 
 
@@ -75,8 +81,13 @@ def place(outbox, count=1):
         return [outbox.place_order(db, "ann@example.com") for _ in range(count)]
 
 
+def relay(outbox):
+    with contextlib.suppress(Snooze):
+        run_handler(outbox.relay)
+
+
 def rows(outbox):
-    return query(outbox, "SELECT request_id::text FROM outbox")
+    return query(outbox, "SELECT request_id FROM outbox")
 
 
 def confirmations(outbox):
@@ -130,12 +141,9 @@ class Site:
 
     def send_without_deleting(self, blocker):
         """Returns the process ID of the relay's backend, once it waits to delete accepted rows."""
-        with self.outbox.connect() as db:
-            orders = [self.outbox.place_order(db, "bob@example.com") for _ in range(5)]
-            db.execute("UPDATE outbox SET send_time = 'infinity'")
-        # This lock stops a DELETE, but not an UPDATE of `send_time`.
-        blocker.execute("SELECT FROM outbox FOR KEY SHARE")
-        query(self.outbox, "UPDATE outbox SET send_time = now()")
+        blocker.execute("SELECT pg_advisory_xact_lock(1)")
+        query(self.outbox, BLOCK_DELETIONS)
+        orders = place(self.outbox, 5)
         blocked = "SELECT pid FROM pg_stat_activity WHERE %s = ANY(pg_blocking_pids(pid))"
         (backend,) = self.until(lambda: query(self.outbox, blocked, blocker.info.backend_pid))
         for request_id in rows(self.outbox):
@@ -192,6 +200,7 @@ def test_each_commit_gets_one_run_despite_rollbacks_and_kills(site, outbox):
         site.scratch.kill(site.workers[-1])
     site.until(lambda: backend not in query(outbox, "SELECT pid FROM pg_stat_activity"))
     assert len(rows(outbox)) == 5
+    query(outbox, "DROP TRIGGER wait ON outbox")
     site.start_worker()
     site.assert_one_run_for_each_order()
 
@@ -201,6 +210,7 @@ def test_each_commit_gets_one_run_despite_rollbacks_and_kills(site, outbox):
         leader = site.until(site.leader)
         site.scratch.kill(leader)
         assert query(outbox, "SELECT pg_terminate_backend(%s)", backend) == [True]
+    query(outbox, "DROP TRIGGER wait ON outbox")
     site.assert_one_run_for_each_order()
 
     # The leader is killed while the relay works through a backlog.
@@ -228,14 +238,12 @@ class Shop:
             self.keys.append(ctx.idempotency_key)
 
     async def relay(self):
-        await asyncio.to_thread(self.outbox.relay)
+        await asyncio.to_thread(relay, self.outbox)
         await self.cluster.advance(1)
 
     async def send_without_deleting(self):
-        with self.outbox.connect() as db:
-            due = db.execute(self.outbox.DUE_ROWS).fetchall()
-        assert await asyncio.to_thread(self.outbox.send, due) == {}
-        await self.cluster.advance(1)
+        with mock.patch.object(self.outbox.Store, "settle"):
+            await self.relay()
 
     async def trigger_another_run(self):
         """It evicts the run before it, and lets the cluster forget expired request IDs."""
@@ -270,71 +278,92 @@ async def test_a_row_that_commits_after_a_newer_one_is_sent(shop, outbox):
 
 async def test_two_relays_that_read_the_same_rows_create_one_run_each(shop, outbox, monkeypatch):
     barrier = threading.Barrier(2, timeout=waiting.PATIENCE_S)
-    send = outbox.send
+    load = outbox.Store.load
 
-    def send_together(due):
-        assert len(due) == 10
+    def load_together(store, ids):
+        entries = load(store, ids)
+        assert len(entries) == 10
         barrier.wait()
-        return send(due)
+        return entries
 
-    monkeypatch.setattr(outbox, "send", send_together)
+    monkeypatch.setattr(outbox.Store, "load", load_together)
     place(outbox, 10)
     with ThreadPoolExecutor(2) as pool:
-        await asyncio.gather(*(asyncio.wrap_future(pool.submit(outbox.relay)) for _ in range(2)))
+        await asyncio.gather(*(asyncio.wrap_future(pool.submit(relay, outbox)) for _ in range(2)))
     await shop.cluster.advance(1)
     assert (len(shop.keys), confirmations(outbox), rows(outbox)) == (10, [1] * 10, [])
 
 
 async def test_refused_rows_stay_and_are_reported_while_the_others_are_sent(shop, outbox):
-    insert = "INSERT INTO outbox (job, payload) SELECT %s, %s FROM generate_series(1, %s)"
-    query(outbox, insert, "Not a name", "{}", 1)
-    place(outbox)
-    query(outbox, insert, CONFIRM, " " * 524_288, 1)
-    query(outbox, insert, "shop/typo", "{}", 1_000)
-    await shop.relay()
+    newer = Worker(app="newer", namespace="shop")
+    notes = []
+
+    @newer.job
+    async def note(text: str):
+        notes.append(text)
+
+    with outbox.connect() as db:
+        outbox.enqueue(db, note, text=" " * 500_000)
+        outbox.place_order(db, "ann@example.com")
+        for number in range(600):
+            outbox.enqueue(db, note, text=str(number))
     await shop.relay()
     assert confirmations(outbox) == [1]
     reasons = Counter(query(outbox, "SELECT split_part(error, ':', 1) FROM outbox"))
-    assert reasons == {"FIELD_INVALID": 1, "PAYLOAD_TOO_LARGE": 1, "JOB_NOT_FOUND": 1_000}
+    assert reasons == {"PAYLOAD_TOO_LARGE": 1, "JOB_NOT_FOUND": 600}
     outbox.check_outbox()
 
     query(outbox, "UPDATE outbox SET create_time = create_time - interval '6 minutes'")
-    query(outbox, "UPDATE outbox SET send_time = create_time")
     place(outbox)
     await shop.relay()
     assert confirmations(outbox) == [1, 1]
-    with pytest.raises(Permanent, match=r"minutes: 1002; .* for Not a name: FIELD_INVALID"):
+    with pytest.raises(Permanent, match=r"minutes: 601; .* for shop/note: PAYLOAD_TOO_LARGE"):
         outbox.check_outbox()
 
-    query(outbox, "DELETE FROM outbox WHERE job != 'Not a name'")
-    query(outbox, "INSERT INTO orders (email) VALUES ('late@example.com')")
-    correct = "UPDATE outbox SET job = %s, payload = %s, send_time = now()"
-    query(outbox, correct, CONFIRM, '{"order_id": 3}')
+    query(outbox, "DELETE FROM outbox WHERE id = 1")
+    await shop.cluster.serve(newer)
+    await newer.sync_async()
     await shop.relay()
-    assert (len(shop.keys), confirmations(outbox), rows(outbox)) == (3, [1, 1, 1], [])
+    assert (sorted(map(int, notes)), rows(outbox)) == (list(range(600)), [])
     outbox.check_outbox()
 
 
 async def test_the_relay_works_behind_pgbouncer(shop, outbox, server, monkeypatch):
     """psycopg would prepare the sixth equal statement, under a name that every client uses."""
-    insert = "INSERT INTO outbox (job, payload) SELECT 'shop/typo', '{}' FROM generate_series(1, 6)"
+    unknown = Worker(namespace="shop").job(name="typo")(rows)
     with running_pgbouncer(server) as pooled:
         monkeypatch.setenv("DATABASE_URL", pooled)
         for _ in range(3):
-            query(outbox, insert)
+            with outbox.connect() as db:
+                for _ in range(6):
+                    outbox.enqueue(db, unknown, outbox="any")
             place(outbox)
             await shop.relay()
         assert (len(shop.keys), confirmations(outbox), len(rows(outbox))) == (3, [1, 1, 1], 18)
 
 
 def test_a_trigger_that_can_never_work_fails_its_transaction(outbox):
-    with outbox.connect() as db, pytest.raises(TypeError, match="order"):
-        outbox.enqueue(db, outbox.confirm, order=1)
-    with outbox.connect() as db, pytest.raises(TypeError, match="delay"):
-        outbox.enqueue(db, outbox.confirm.using(delay="1h"), order_id=1)
-    with pytest.raises(psycopg.errors.CheckViolation):
-        query(outbox, "INSERT INTO outbox (job, payload) VALUES ('a', repeat('x', 5000000))")
+    with outbox.connect() as db:
+        with pytest.raises(TypeError, match="order"):
+            outbox.enqueue(db, outbox.confirm, order=1)
+        with pytest.raises(ValueError, match="366 days"):
+            outbox.enqueue(db, outbox.confirm.using(delay="400d"), order_id=1)
+        with pytest.raises(ValueError, match="key"):
+            outbox.enqueue_cancel(db, outbox.confirm, "")
     assert rows(outbox) == []
+
+
+async def test_timers_are_set_and_cancelled_in_order(shop, outbox):
+    with outbox.connect() as db:
+        for key in "kept", "cancelled":
+            outbox.enqueue(db, outbox.confirm.using(key=key, delay="1h"), order_id=1)
+            outbox.enqueue_cancel(db, outbox.confirm, key)
+        outbox.enqueue(db, outbox.confirm.using(key="kept", delay="2h"), order_id=1)
+    await shop.relay()
+    await shop.cluster.advance("90m")
+    assert shop.keys == []
+    await shop.cluster.advance("1h")
+    assert len(shop.keys) == 1
 
 
 @pytest.mark.parametrize(
@@ -400,7 +429,7 @@ async def test_parameters_arrive_with_their_types(shop, outbox, ledger):
     values = {"day": date(2027, 1, 5), "currency": Currency.POUND, "rate": 1.5, "is_final": False}
     with outbox.connect() as db:
         outbox.enqueue(db, ledger.settle, **values)
-    assert query(outbox, "SELECT coalesce(payload, order_key) FROM outbox") == [None]
+    assert query(outbox, "SELECT order_lane FROM outbox") == [None]
     await shop.relay()
     assert ledger.settled == [tuple(values.values())]
 
@@ -422,10 +451,10 @@ async def test_two_relays_keep_the_order_of_rows_that_have_moved_on_disk(shop, o
         for step, account in itertools.product(steps, accounts):
             job = ledger.post if step % 3 else ledger.refund
             outbox.enqueue(db, job, account=account, step=step)
-        db.execute("UPDATE outbox SET error = NULL WHERE mod(position, 2) = 1")
+        db.execute("UPDATE outbox SET error = NULL WHERE mod(id, 2) = 1")
     with ThreadPoolExecutor(2) as pool:
         while rows(outbox):
-            relays = [asyncio.wrap_future(pool.submit(outbox.relay)) for _ in range(2)]
+            relays = [asyncio.wrap_future(pool.submit(relay, outbox)) for _ in range(2)]
             await asyncio.gather(*relays)
     await shop.cluster.advance(1)
     assert ledger.steps == dict.fromkeys(accounts, steps)
@@ -443,6 +472,35 @@ async def test_a_refused_row_holds_up_its_key_and_no_other(shop, outbox, ledger)
         assert ledger.steps == {"acme": [0], "globex": [2]}
 
     await ledger.worker.sync_async()
-    query(outbox, "UPDATE outbox SET send_time = now()")
     await shop.relay()
     assert (ledger.steps, rows(outbox)) == ({"acme": [0, 1, 2], "globex": [2]}, [])
+
+
+async def test_a_backlog_of_one_key_does_not_delay_another(shop, outbox, ledger, monkeypatch):
+    monkeypatch.setattr("tocsin.outbox._relay.LONG_LANES_S", 0)
+    with outbox.connect() as db:
+        for step in range(600):
+            outbox.enqueue(db, ledger.post, account="acme", step=step)
+        outbox.enqueue(db, ledger.post, account="globex", step=0)
+    await shop.relay()
+    assert ledger.steps == {"acme": list(range(10)), "globex": [0]}
+
+
+async def test_a_row_that_commits_between_two_pages_is_not_passed(
+    shop, outbox, ledger, monkeypatch
+):
+    monkeypatch.setattr("tocsin.outbox._relay.PAGE_ROWS", 2)
+    page = outbox.Store.page
+    with outbox.connect() as slow:
+        outbox.enqueue(slow, ledger.post, account="acme", step=0)
+        place(outbox, 2)
+        outbox.enqueue(slow, ledger.post, account="acme", step=1)
+
+        def page_and_commit(store, after_id, limit):
+            places = page(store, after_id, limit)
+            slow.commit()
+            return places
+
+        monkeypatch.setattr(outbox.Store, "page", page_and_commit)
+        await shop.relay()
+    assert (ledger.steps, rows(outbox)) == ({"acme": [0, 1]}, [])

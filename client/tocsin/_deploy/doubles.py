@@ -8,6 +8,7 @@ The same happens if a rename is rolled back, and the other name then returns wit
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 
+from tocsin._owner_labels import is_generated
 from tocsin._specs.job_documents import namespace_of
 from tocsin.types import Job
 
@@ -45,6 +46,8 @@ def problem(found: Sequence[Double]) -> str:
 
 
 def has_same_times(job: Job, other: Job) -> bool:
+    if is_generated(job) or is_generated(other):
+        return False
     return starts_by_itself(job) and all(
         getattr(job, name) == getattr(other, name) for name in _STARTS
     )

@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from tocsin._deploy.owners import DEPLOYS, is_paused_by_a_person, owes_work
 from tocsin._losses import Losses, suffix
+from tocsin._owner_labels import GENERATED_LABEL, RELAY, is_generated
 from tocsin._specs.job_documents import comes_after, namespace_of
 from tocsin.types import Applied, Job
 
@@ -34,9 +35,11 @@ def replaced_with_work(
     """
     new: dict[str, list[Applied]] = {}
     for answer in answers:
-        if answer.created and not answer.returned:
+        if answer.created and not answer.returned and not is_generated(answer.job):
             new.setdefault(namespace_of(answer.job.name), []).append(answer)
     for job in newly_removed(obsolete):
+        if is_generated(job):
+            continue
         suspects = new.get(namespace_of(job.name), [])
         if not _leaves_work(job, lost[job.name]):
             suspects = [each for each in suspects if _takes_over_times(job, each.job)]
@@ -87,7 +90,7 @@ def forced_effect(old: Job, lost: Losses) -> str:
 def schedule_warnings(leaving: Iterable[Job]) -> Iterator[str]:
     """Nothing pages for a job that is gone, so a lost import or file must be noticed here."""
     for job in leaving:
-        if job.finished or job.paused:
+        if job.finished or job.paused or job.labels.get(GENERATED_LABEL) == RELAY:
             continue
         effect = "is no longer defined, so it stops running, and no alert reports that"
         if job.schedules or job.fixed_delay:

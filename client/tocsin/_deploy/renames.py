@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from difflib import SequenceMatcher
 
 from tocsin._deploy.owners import is_paused_by_a_person
-from tocsin._owner_labels import SIGNATURE_LABEL
+from tocsin._owner_labels import SIGNATURE_LABEL, is_generated
 from tocsin.types import Applied, Job
 
 PAIRS_MAX = 10_000  # more than this is no rename by hand
@@ -59,6 +59,8 @@ def _hint(old: Job, new: Job, advice: str, *, has_returned: bool) -> str:
 
 def _is_alike(old: Job, new: Job) -> bool:
     fields = ("schedules", "payload", "queue", "params")
+    if is_generated(old) or is_generated(new):
+        return False
     if old.handler == new.handler:
         return True
     signatures = {each.labels.get(SIGNATURE_LABEL) for each in (old, new)}

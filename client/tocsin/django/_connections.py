@@ -64,7 +64,7 @@ def _watch_connections() -> None:
 
 def before_attempt(context: Context) -> Awaitable[None] | None:
     _watch_connections()
-    if _in_event_loop():
+    if in_event_loop():
         return _open_orm_thread()
     db.reset_queries()
     db.close_old_connections()
@@ -72,13 +72,13 @@ def before_attempt(context: Context) -> Awaitable[None] | None:
 
 
 def after_attempt(context: Context, error: BaseException | None) -> Awaitable[None] | None:
-    if _in_event_loop():
+    if in_event_loop():
         return _close_orm_thread()
     _release(keep=error is None)  # the worker does not reuse the thread of a failed attempt
     return None
 
 
-def _in_event_loop() -> bool:
+def in_event_loop() -> bool:
     try:
         asyncio.get_running_loop()
     except RuntimeError:

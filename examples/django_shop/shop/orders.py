@@ -2,8 +2,6 @@
 
 from django.db import transaction
 
-from tocsin.django import trigger_on_commit
-
 from .jobs import confirm_order
 from .models import Order
 
@@ -11,5 +9,5 @@ from .models import Order
 @transaction.atomic
 def place_order(email: str) -> Order:
     order = Order.objects.create(email=email)
-    trigger_on_commit(confirm_order, order_id=order.pk)
+    confirm_order.trigger(order_id=order.pk)
     return order
