@@ -1,11 +1,14 @@
 """Validates the time at which a request wants a run to be due."""
 
+from google.protobuf.duration_pb2 import Duration
+
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.admission.errors import Violations
 from tocsin_node.admission.fields import duration_ms, time_ms
 from tocsin_node.core.model import DAY_MS, utc_text
 
 AHEAD_MS_MAX = 366 * DAY_MS
+AGE_MS_MAX = 10 * AHEAD_MS_MAX
 
 _Request = (
     job_pb2.TriggerJobLaterRequest
@@ -29,3 +32,11 @@ def when(request: _Request, faults: Violations, *, now_ms: int, field: str = "")
             f"{field}due_time", f"is more than {most} ahead, allowed: up to {utc_text(last_ms)}"
         )
     return 0, at_ms
+
+
+def asked_ms(age: Duration, field: str, *, now_ms: int) -> int:
+    """When a trigger of this age was asked for. Raises RequestError if the age is invalid."""
+    faults = Violations()
+    age_ms = duration_ms(age, f"{field}age", faults, least=0, most=AGE_MS_MAX)
+    faults.refuse_if_any()
+    return max(1, now_ms - age_ms)
