@@ -229,11 +229,12 @@ async def test_a_long_backlog_that_shrinks_sends_no_alert(watched, options):
 
 
 @pytest.mark.slow
-async def test_a_backlog_that_keeps_growing_sends_one_alert(watched):
+@pytest.mark.parametrize(("batches", "runs", "every"), [(12, 30, "10m"), (4, 90, "1h")])
+async def test_a_backlog_that_keeps_growing_sends_one_alert(watched, batches, runs, every):
     await watched.create("push", rate="1/1m", **PER_SHOP)
-    for _ in range(12):
-        await watched.send(*"a" * 30, "b")
-        await watched.cluster.advance("10m")
+    for _ in range(batches):
+        await watched.send(*"a" * runs, "b")
+        await watched.cluster.advance(every)
     assert watched.site.kinds() == [BLOCKED]
     assert "faster than its rate of 1/1m" in watched.site.incidents()[0].message
     await watched.client.update_job("push", rate="100/1s")

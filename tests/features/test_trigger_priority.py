@@ -24,7 +24,7 @@ async def served(team):
     """Serves the waiting runs with one slot, and returns their request IDs in order of start."""
     calls, worker = [], Worker(slots=1)
 
-    async def work(ctx: Context):
+    async def work(ctx: Context, **arguments):
         calls.append(ctx.run.partition("/manual-")[2])
 
     worker.add_handler("work", work)

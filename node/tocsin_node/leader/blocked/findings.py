@@ -6,6 +6,7 @@ meaning:
 
     job NAME            that job is held, has failed or was deleted, and blocks itself or others
     key_held RUN        that failed run holds its concurrency key
+    rate NAME           runs keep arriving faster than that job's rate; see over_rate.py
     KIND SUBJECT        any other kind of stall, except for a missing worker
     queue QUEUE         no worker takes runs from the queue
     handler QUEUE NAME  the queue has workers, but none takes the runs of the handler
@@ -44,7 +45,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.rules.events import notifications, selection
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.blocked import kinds, stuck_keys
+from tocsin_node.leader.blocked import kinds, over_rate, stuck_keys
 from tocsin_node.leader.blocked.clocks import Expiry
 from tocsin_node.leader.blocked.diagnosis import Diagnosis
 from tocsin_node.leader.blocked.kinds import Stall
@@ -333,6 +334,16 @@ class FindingScan:
                 self._add_held_key(job, stall, audience)
         if verdict.expiries and job.template.overlap is Overlap.IN_ORDER:
             self._add_stuck_keys(job, diagnosis, audiences)
+        if job.template.rate:
+            self._keep_rate_incident(job, audiences)
+
+    def _keep_rate_incident(self, job: Job, audiences: list[Audience]) -> None:
+        key = over_rate.key_of(job.name)
+        told = [each for each in audiences if key in each.told and key not in each.findings]
+        if told and over_rate.lasts(self._state, job, self._now_ms):
+            stall = over_rate.stall_of(job)
+            for audience in told:
+                audience.add(key, job.name, stall, is_blocking=True, is_muted=True)
 
     def _add_held_key(self, job: Job, stall: Stall, audience: Audience) -> None:
         """Reports a held key only to a subscription that has not heard of its run."""
@@ -391,7 +402,7 @@ class FindingScan:
                 yield from self._of_workers(stall, is_blocking=True, is_hidden=False)
                 continue
             group = "job" if stall.kind.about_job else stall.kind.name
-            yield _Condition(f"{group} {stall.subject}", stall, True, False)
+            yield _Condition(stall.cause or f"{group} {stall.subject}", stall, True, False)
             if stall.kind in _HIDE_WORKERS and stall.route is not None:
                 # The queue is paused or not granted to the namespace, and it may also lack a
                 # worker. Record the missing worker without announcing it, so that an incident that
