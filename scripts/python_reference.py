@@ -18,7 +18,7 @@ import tocsin
 # The modules whose public names each section describes. Their docstrings introduce them.
 SECTIONS = {
     "Clients": ("client._sync", "client._async", "client._triggered"),
-    "Workers and handlers": ("worker", "sync_report", "context", "logs"),
+    "Workers and handlers": ("worker", "sync_report", "context", "upstream", "logs"),
     "Schedules and calendars": ("schedule", "calendar"),
     "Types": ("types", "params", "_log_chunk", "access", "usage", "diagnostics", "graph", "shards"),
     "Errors": ("errors",),
