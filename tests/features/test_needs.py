@@ -110,6 +110,36 @@ async def test_a_deleted_upstream_is_never_met_even_if_created_again_but_an_edit
     assert p.ran == ["b 01 02:00"]
 
 
+@pytest.mark.parametrize("ledger", ["deleted", "full"])
+async def test_a_repaired_run_meets_the_needs_for_all_its_times_without_a_ledger(
+    p, monkeypatch, ledger
+):
+    await p.job("a", "0 1 * * *")
+    await p.job("b", "0 2 * * *", "a", needs_timeout=timedelta(days=9))
+    await p.client.pause_job("a")
+    await p.to("03 12:00")
+    p.broken |= {"a 03 01:00", "a 04 01:00"}
+    await p.client.resume_job("a")
+    await p.cluster.advance(5)
+    if ledger == "deleted":
+        await p.client.delete_job("a")
+        await p.job("a", "0 1 * * *")
+    else:
+        monkeypatch.setattr("tocsin_node.core.store.ledger.RANGES_MAX", 1)
+        await p.client.pause_job("a")
+        await p.to("04 01:30")
+        await p.client.resume_job("a", skip=True)
+    await p.cluster.advance(5)
+    assert not p.ran
+
+    p.broken.clear()
+    await p.client.repair_undone("default/a")
+    await p.cluster.advance(30)
+    assert (p.of("a"), p.of("b")) == (["03 01:00"], ["01 02:00", "02 02:00", "03 02:00"])
+    grid = await p.client.job_grid("a", day(1), day(3, 23), period="day", time_zone="UTC")
+    assert {cell.state for cell in grid.rows[0].cells} <= {"succeeded", "covered"}
+
+
 async def test_the_start_deadline_counts_from_the_release(p):
     await p.job("a", "0 5 * * *")
     needed = Need("a", offset=timedelta(hours=4))

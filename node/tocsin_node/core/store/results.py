@@ -11,7 +11,8 @@ The last run to end therefore decides an occurrence's result, whatever the order
 
 A coalesced occurrence with no result of its own takes the result of the run that covered it. That
 can differ from the result of the covering run's own occurrence, because `backfill --again` replaces
-the result of a single occurrence.
+the result of a single occurrence. Only the ledger leads from such an occurrence to its run, so a
+run that succeeds after the ledger has lost its occurrences stores its period instead.
 """
 
 from bisect import bisect_right
@@ -120,6 +121,8 @@ def _result(state: State, job: Job, time_ms: int, run: Run | None) -> RunState |
     stored = state.retention.of(job.name)
     if (result := stored.get(time_ms)) is not None:
         return result
+    if stored.is_in_period(time_ms):
+        return RunState.SUCCEEDED
     found = state.ledger[job.name].range_at(time_ms)
     if found is None:
         result = None if run is None or run.stage.is_handled else run.state
@@ -233,6 +236,17 @@ def rerun_ended(state: State, run: Run) -> None:
         _store(state, run.job, time_ms, run.state)
         if state.schema >= schemas.REPAIRS and run.covers_count > 1:
             _forget_covered(state, run)
+            _keep_period(state, run)
+
+
+def _keep_period(state: State, run: Run) -> None:
+    """Stores a success for the covered times that the ledger has dropped, or lost in a deletion."""
+    if state.schema < schemas.KEEPS_REPAIRED_PERIODS or run.state is not RunState.SUCCEEDED:
+        return
+    first_ms = run.covers_from_ms or 0
+    last_ms = min(run.covers_to_ms or 0, state.ledger[run.job].floor_ms)
+    if first_ms <= last_ms:
+        state.retention.put(state.retention.of(run.job).with_period(first_ms, last_ms))
 
 
 def first_run_ended(state: State, run: Run) -> None:
@@ -261,8 +275,9 @@ def _forget_covered(state: State, run: Run) -> None:
 
 
 def times_repaired(state: State, run: Run, times: Iterable[int]) -> None:
-    """Stores a run's success for those of its times that the ledger dropped during a repair."""
-    if state.schema < schemas.COVERS_FORGOTTEN_TIMES or run.covers_count < 2:
+    """What schemas 11 to 13 have in place of `_keep_period`. It knows only a repair's own times."""
+    is_in_use = schemas.COVERS_FORGOTTEN_TIMES <= state.schema < schemas.KEEPS_REPAIRED_PERIODS
+    if not is_in_use or run.covers_count < 2:
         return
     floor_ms = state.ledger[run.job].floor_ms
     dropped = sorted(time_ms for time_ms in times if time_ms <= floor_ms)

@@ -2,6 +2,7 @@
 
 import struct
 from bisect import bisect_left
+from collections.abc import Iterator
 from typing import Annotated
 
 from msgspec.structs import replace
@@ -84,6 +85,8 @@ class Results(Record, frozen=True):
             a later result that replaced it may have been dropped.
         out_of_date: for each time whose input was repaired, oldest first, two big-endian 64-bit
             integers: the nominal time, and the log index of the repair.
+        periods: the first and last instant of each merged run that succeeded when the ledger no
+            longer had its times, oldest first. A result in `packed` is newer.
     """
 
     job: str
@@ -93,12 +96,13 @@ class Results(Record, frozen=True):
     unknown_ms: Annotated[int, Since(8)] = -1
     out_of_date: Annotated[bytes, Since(8)] = b""
     after: Annotated[tuple[AfterResults, ...], Since(8)] = ()
+    periods: Annotated[tuple[tuple[int, int], ...], Since(14)] = ()
 
     @property
     def size(self) -> int:
         """The approximate number of bytes in its encoding."""
         series_count = sum(len(each.series) for each in self.after)
-        return len(self.packed) + len(self.out_of_date) + 40 * series_count
+        return len(self.packed) + len(self.out_of_date) + 40 * series_count + 20 * len(self.periods)
 
     @property
     def count(self) -> int:
@@ -140,10 +144,33 @@ class Results(Record, frozen=True):
             packed = packed[_WIDTH:]
         return replace(self, floor_ms=floor_ms, packed=packed)
 
+    def with_period(self, first_ms: int, last_ms: int) -> Results:
+        """Returns a copy in which a period has succeeded. The oldest of too many is dropped."""
+        periods = sorted({*self.periods, (first_ms, last_ms)})
+        return replace(self, periods=tuple(periods[-RESULTS_MAX:]))
+
+    def is_in_period(self, time_ms: int) -> bool:
+        return any(first_ms <= time_ms <= last_ms for first_ms, last_ms in self.periods)
+
+    def divided(self, first_ms: int, last_ms: int) -> Iterator[tuple[int, int, bool]]:
+        """Yields the pieces of an interval, ends inclusive, and whether each is in `periods`."""
+        for period_first_ms, period_last_ms in self.periods:
+            from_ms, to_ms = max(first_ms, period_first_ms), min(last_ms, period_last_ms)
+            if from_ms > to_ms:
+                continue
+            if first_ms < from_ms:
+                yield first_ms, from_ms - 1, False
+            yield from_ms, to_ms, True
+            first_ms = to_ms + 1
+        if first_ms <= last_ms:
+            yield first_ms, last_ms, False
+
     def unknown_up_to(self, time_ms: int) -> Results:
         """Returns a copy in which no time up to this one has a result."""
+        later = self.divided(time_ms + 1, 2**53)
         return replace(
             self,
+            periods=tuple((first_ms, last_ms) for first_ms, last_ms, is_kept in later if is_kept),
             floor_ms=max(self.floor_ms or 0, time_ms),
             packed=self.packed[self._find(time_ms + 1) * _WIDTH :],
             unknown_ms=max(self.unknown_ms, time_ms),
