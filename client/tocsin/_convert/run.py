@@ -29,6 +29,7 @@ def from_run(message: run_pb2.Run) -> Run:
     return Run(
         name=message.name,
         idempotency_key=message.idempotency_key,
+        repeats=message.repeats if message.HasField("repeats") else None,
         state=from_enum(run_pb2.RunState, message.state, RunState),
         state_reason=message.state_reason,
         cause=from_enum(run_pb2.RunCause, message.cause, RunCause),

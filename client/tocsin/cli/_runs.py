@@ -124,7 +124,8 @@ def print_run(run: Run) -> None:
             *_input_fields(run),
             *_result_fields(run),
             *_detail_fields(run),
-            ("idempotency key", run.idempotency_key),
+            ("idempotency key", run.idempotency_key or "hidden from viewers"),
+            *_repeat_fields(run),
             ("job version", str(run.job_version)),
             ("created", shown_instant(run.create_time, milliseconds=True)),
             ("ended", shown_instant(run.end_time, milliseconds=True)),
@@ -141,6 +142,18 @@ def print_chain(chain: Chain) -> None:
         for step in chain.steps
     ]
     _output.table(["STEP", "STATE", "AFTER", "PROBLEM"], rows, spare=("AFTER",))
+
+
+def has_derived_key(run: Run) -> bool:
+    return not run.idempotency_key.startswith(f"{run.name}#")
+
+
+def _repeat_fields(run: Run) -> list[tuple[str, str]]:
+    if run.repeats:
+        return [("repeats", f"{run.repeats}, which has the same idempotency key")]
+    if has_derived_key(run):
+        return [("repeats", "no known run; a handler derived this key, so runs can share it")]
+    return []
 
 
 def shown_dismissal(record: DismissalRecord) -> str:

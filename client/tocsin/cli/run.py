@@ -43,6 +43,7 @@ from tocsin.cli._run_reschedule import reschedule
 from tocsin.cli._runs import (
     READ_WITHIN_S,
     exit_code,
+    has_derived_key,
     is_listing,
     output_of,
     print_chain,
@@ -300,6 +301,8 @@ def get(settings: Settings, /, *, name: str, key: str | None, stale: bool) -> No
     """
     with settings.client() as client:
         found = read_run(client, name, key=key, stale=stale)
+        if found.repeats is None and has_derived_key(found):
+            found = client.get_run(found.name, stale_ok=stale, search_repeats=True)
         chain = _chain_of(client, found, stale=stale)
 
     def data() -> dict[str, Any]:

@@ -183,7 +183,10 @@ class Run:
 
     Attributes:
         name: `namespace/job/run`.
-        idempotency_key: The same for all attempts, and never reused.
+        idempotency_key: The same for all attempts, and for another run only if a handler has
+            repeated its trigger. A key that a handler derived is empty for a mere viewer.
+        repeats: An earlier run with the same idempotency key. Empty if the run has a key of its
+            own. None if that is unknown: only `get_run` and `get_by_key` look, and may find none.
         state: The state when the run was read.
         state_reason: Why it failed, was cancelled or is still waiting.
         cause: Why it was created.
@@ -324,6 +327,7 @@ class Run:
     dismissals: tuple[DismissalRecord, ...] = field(default=(), compare=False, repr=False)
     undone: bool = field(default=False, compare=False, repr=False)
     priority: int | None = field(default=None, repr=False)
+    repeats: str | None = field(default=None, compare=False, repr=False)
 
     @property
     def job(self) -> str:

@@ -18,6 +18,7 @@ from tocsin_node.service.history.runs import WITH_RECORD, ArchivedRuns, Row
 GLANCED_MAX = 10_000
 SCANNED_AT_ONCE = 1_000
 ROWS_MAX = 10  # of the archived runs whose record holds the work ID
+TIME_SHARE = 0.25  # of the request's time for the archive; a page repeats it every few seconds
 
 
 async def note(proto: run_pb2.Run, run: Run, archive: ArchivedRuns, *, is_thorough: bool) -> None:
@@ -71,7 +72,7 @@ async def _in_archive(run: Run, archive: ArchivedRuns) -> str:
     values = [run.job, is_child, run.create_time_ms, run.name, pattern, run.origin.work_id]
     with archive.optional():
         await archive.flush()
-        rows = starmap(Row, (await archive.query(sql, values)).rows)
+        rows = starmap(Row, (await archive.query(sql, values, TIME_SHARE)).rows)
         found = (archive.decoded(row) for row in rows if archive.shows(row))
         twins = [each for each in found if each is not None and _precedes(each, run)]
         if twins:

@@ -82,7 +82,7 @@ async def _find(view: View, terms: list[str]) -> Any:
 
 async def run(view: View) -> Response:
     request = run_pb2.GetRunRequest(
-        name=view.name, with_payload=True, with_archived=True, with_chain=True
+        name=view.name, with_payload=True, with_archived=True, with_chain=True, search_repeats=True
     )
     try:
         answer = await view.get(request)
