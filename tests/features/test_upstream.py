@@ -12,6 +12,7 @@ from tocsin import Job, Permanent, Worker
 from tocsin.errors import ResultUnavailable
 from tocsin.testing import Cluster
 from tocsin_node.core import snapshot
+from tocsin_node.core.transfer import exporting
 from tocsin_node.embedded import cluster as embedded
 
 
@@ -113,6 +114,8 @@ async def test_a_chain_outlives_its_upstream_runs(shop):
     loaded = snapshot.restore(snapshot.snapshot(shop.state))
     assert loaded.runs == shop.state.runs
     assert loaded.usage.payload_bytes == shop.state.usage.payload_bytes
+    stored = await shop.client.get_job("convert")
+    await shop.client.apply_job(replace(stored, priority=3))  # The waiting runs follow the edit.
     await shop.client.resume_job("convert")
     await shop.advance("40d")  # The failed half is listed, and so outlasts `run_retention`.
     await shop.repair()
@@ -239,6 +242,30 @@ async def test_a_rebuilt_follower_reads_the_run_of_its_own_day(shop):
     await shop.advance("3d")
     await shop.repair()
     assert sorted(shop.seen) == [("2027-01-01", 1), ("2027-01-02", 2), ("2027-01-03", 3)]
+
+
+@pytest.mark.parametrize("keep_runs", [1, 20])
+async def test_a_follower_that_fills_a_gap_reads_the_latest_run_of_its_time(shop, keep_runs):
+    @shop.job(cron="0 1 * * *", keep_runs=keep_runs)
+    def bill():
+        return "wrong" if shop.is_broken else "corrected"
+
+    def report(ctx):
+        shop.seen.append(ctx.upstream.result)
+
+    shop.worker.add_handler("report", report)
+    await shop.start(archive=True)
+    job = Job(name="report", handler="report", after=["bill"], latest_only=False)
+    await shop.client.apply_job(job)
+    await shop.client.delete_job("report")
+    await shop.advance("2h")
+    shop.is_broken = False
+    await shop.client.backfill("bill", datetime(2027, 1, 1, 1, tzinfo=UTC), again=True)
+    await shop.advance("1d")
+    await shop.client.apply_job(job)
+    await shop.client.repair_undone("report", gap=True)
+    await shop.advance("1m")
+    assert shop.seen == ["corrected", "corrected"], shop.refusals()
 
 
 async def test_a_follower_of_a_failure_does_not_read_the_later_success(shop):
@@ -572,6 +599,17 @@ async def test_the_copies_of_1000_followers_stay_within_total_payloads(shop):
     assert shop.seen == [60_000] * 1_000
     assert 3 << 20 < max(sizes) <= 4 << 20
     assert shop.state.usage.payload_bytes < 100_000
+
+
+async def test_a_move_carries_the_copies_in_small_units(shop):
+    scan = chain(shop)
+    await shop.start()
+    await shop.client.pause_job("convert")
+    for number in range(30):
+        await scan.trigger_async(number, "x" * 100_000)
+    await shop.advance("1m")
+    units = exporting._Reader(shop.state, ["default"]).units()
+    assert max(map(len, units)) < 2 * exporting.UNIT_BYTES
 
 
 async def test_the_copy_is_not_archived_and_ends_with_run_retention(shop):

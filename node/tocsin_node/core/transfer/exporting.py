@@ -66,6 +66,13 @@ _JOB_TABLES = {table.name: table.has_pairs for table in JOB_TABLES}
 _PAUSE = b""
 _T = TypeVar("_T")
 
+
+def _run_bytes(run: Run) -> int:
+    origin = run.origin
+    size = len(origin.payload or b"") + len(origin.parts) + len(run.checkpoint) + output_size(run)
+    return size + origin.handover.size_bytes if origin.handover else size
+
+
 # Roughly how many bytes a row has, for the sections whose rows can be large.
 _WEIGHTS: dict[str, Callable[[Any], int]] = {
     "calendars": lambda calendar: 30 * len(calendar.spec.dates),
@@ -76,9 +83,7 @@ _WEIGHTS: dict[str, Callable[[Any], int]] = {
     "ledger": lambda row: 100 * len(row[2]),
     "undone": rough_bytes,
     "results": lambda results: results.size,
-    "runs": lambda run: (
-        len(run.payload or b"") + len(run.origin.parts) + len(run.checkpoint) + output_size(run)
-    ),
+    "runs": _run_bytes,
     "reruns": lambda rerun: sum(len(part.packed) + 8 * len(part.stale) for part in rerun.jobs),
 }
 # These sections are installed after all jobs. The state keeps them only while it has a
