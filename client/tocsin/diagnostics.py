@@ -48,10 +48,13 @@ class Advice:
         check: What to check or do. If there is a command, this comes first and ends in words that
             introduce it.
         command: A whole command, which repeats no success and changes no idempotency key.
+        prevention: A change of the job that limits the harm if this happens again. The command does
+            not need it, so `str` leaves it out.
     """
 
     check: str = ""
     command: str = ""
+    prevention: str = ""
 
     @property
     def is_command(self) -> bool:

@@ -38,6 +38,8 @@ def fields(job: Job) -> Iterator[tuple[str, str]]:
         if problem.blocked_by:
             yield "blocked by", problem.blocked_by
         yield "fix", str(problem.advice)
+        if problem.advice.prevention:
+            yield "next time", problem.advice.prevention
 
 
 def note(jobs: Sequence[Job]) -> None:

@@ -216,7 +216,7 @@ def _stall(state: State, run: Run, waiting: list[Run], since_ms: int, limit_ms: 
         len(waiting),
         tuple(each.name for each in waiting[:EXAMPLES]),
         since_ms if waiting else None,
-        fix=advice.for_stuck(state, run),
+        fix=advice.for_holding_up(state, run),
         blocked_by=run.name,
         fixes_subject=True,
     )
