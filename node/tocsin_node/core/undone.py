@@ -121,6 +121,8 @@ class Entry(Record, frozen=True):
     has_own_series: Annotated[bool, Since(14)] = False
     # Set with `is_missed_follower` if the upstream run had yet to succeed when this was listed.
     is_detached: Annotated[bool, Since(14)] = False
+    work_id: Annotated[str, Since(14)] = ""  # as in `Origin`
+    snooze_token: Annotated[int, Since(14)] = 0  # as in `Origin`; of a folded entry, the highest
 
     @property
     def is_triggered(self) -> bool:

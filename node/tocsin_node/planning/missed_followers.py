@@ -189,13 +189,15 @@ class _Rows:
 
     def _entry(self, upstream: Run, is_detached: bool) -> Entry:
         period, passed = upstream.origin.period, dates.passed_on(upstream)
+        end = RunState.SUCCEEDED if is_detached else upstream.state
         return replace(
             self._blank,
             period=period,
             reason=self._blank.reason or f"an edit of `after` detached it from {upstream.name}",
             run=self._name(upstream, is_detached),
             upstream=upstream.name,
-            upstream_end=RunState.SUCCEEDED if is_detached else upstream.state,
+            upstream_end=end,
+            work_id=dependants.work_id_after(upstream, end),
             is_detached=is_detached,
             upstream_dates=passed if period is None else dates.at(passed, 0),
         )

@@ -113,6 +113,8 @@ def _origin(state: State, job: Job, entry: Entry) -> Origin:
         upstream_dates=_dates(state, entry),
         parts=entry.parts if job.template.is_listed else "",
         key_uid=0 if entry.uid == job.uid else entry.uid,
+        work_id=entry.work_id,
+        snooze_token=entry.snooze_token,
     )
     period = entry.period
     if period is None or entry.cause is Cause.AFTER:

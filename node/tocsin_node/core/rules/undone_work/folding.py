@@ -59,12 +59,14 @@ def _pattern(entry: Entry) -> bytes:
     if entry.policy is not None or not _has_room(entry):
         return b""
     timeless = replace(at_time(entry, 0), time_ms=0, place=None)
+    timeless = replace(timeless, snooze_token=min(entry.snooze_token, 1))
     return hashlib.blake2b(msgspec.msgpack.encode(timeless), digest_size=16).digest()
 
 
 def _joined(first: Entry, second: Entry) -> Entry:
     both = _with_times(first, sorted(_times(first) + _times(second)))
-    return replace(both, time_ms=max(both.time_ms, second.time_ms))
+    snooze_token = max(first.snooze_token, second.snooze_token)
+    return replace(both, time_ms=max(both.time_ms, second.time_ms), snooze_token=snooze_token)
 
 
 def _has_room(entry: Entry) -> bool:

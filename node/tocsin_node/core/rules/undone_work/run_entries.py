@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from tocsin_node.core import dates, schemas
-from tocsin_node.core.model import Family, Period, Run, RunState
+from tocsin_node.core.model import Family, Period, Run, RunState, newest_snooze
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.policies import same_day
 from tocsin_node.core.rules.undone_work import folding, same_work, undone
@@ -48,7 +48,10 @@ def build(state: State, run: Run, kind: Kind) -> Entry:
         listed_by=family.listed_by,
         is_exact=period is None or period.count < TIMES_MAX,
         blamed=_blamed(state, run, family),
+        work_id=run.origin.work_id,
     )
+    if state.schema >= schemas.KEEPS_SNOOZE_TOKENS:
+        entry = replace(entry, snooze_token=newest_snooze(run.origin, run.stage))
     entry = places.recorded(state, run, entry)
     entry = kept_days.recorded(state, run, entry)
     return with_parts(entry, children.unfinished_names(run), children.done_count(family))
