@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from dataclasses import replace
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from functools import partial
 
 import pytest
@@ -511,8 +511,11 @@ async def test_a_gap_in_the_archive_raises_even_if_the_handler_skips_failed_part
     assert "has 20 parts with 19 successes" in shop.refusals()[0]
 
 
-async def test_a_dismissed_part_has_no_result_and_one_that_was_never_created_raises(shop):
-    @shop.job(cron="0 1 1 * *", parts=["a", "b"])
+@pytest.mark.parametrize(
+    "parts", [["a", "b", "c"], lambda: ["a", "b", "c"]], ids=["fixed", "listed"]
+)
+async def test_a_dismissed_part_has_no_result_even_if_it_was_never_created(shop, parts):
+    @shop.job(cron="0 1 1 * *", parts=parts)
     def meter(ctx):
         if ctx.part == "b":
             raise Permanent("closed")
@@ -520,18 +523,35 @@ async def test_a_dismissed_part_has_no_result_and_one_that_was_never_created_rai
 
     @shop.job(after=[meter], max_attempts=1)
     def total(ctx):
-        assert ctx.upstream.part("a").result == 1
-        shop.seen.append({name: part.state for name, part in ctx.upstream.parts.items()})
+        with pytest.raises(ResultUnavailable, match="has no result"):
+            _ = ctx.upstream.part("b").result
+        with pytest.raises(ResultUnavailable, match="has no result"):
+            sum(part.result for part in ctx.upstream.parts.values())
+        shop.seen.append([part.state for part in ctx.upstream.parts.values()])
 
     await shop.start()
     await shop.advance("2h")
     await shop.client.dismiss("meter", part="b")
     await shop.advance("1m")
-    assert shop.seen == [{"a": "SUCCEEDED", "b": "FAILED"}]
     await shop.client.backfill("meter", datetime(2027, 1, 1, 1, tzinfo=UTC), again=True)
     await shop.advance("1m")
-    assert len(shop.seen) == 1
-    assert "has 2 parts with 1 successes, but 1 with 1" in shop.refusals()[0]
+    assert shop.seen == [["SUCCEEDED", state, "SUCCEEDED"] for state in ("FAILED", "CANCELLED")]
+
+
+async def test_parts_that_a_cancelled_run_never_created_raise(shop):
+    @shop.job(parts=50)
+    def meter(ctx): ...
+
+    @shop.job(after=["meter:any"], max_attempts=1, labels={"tocsin.intended": "any-parts"})
+    def count(ctx):
+        shop.seen.append(sum(1 for _ in ctx.upstream.parts))
+
+    await shop.start()
+    run = await shop.client.trigger("meter", delay=timedelta(hours=1))
+    await shop.client.cancel_runs([run.name])
+    await shop.advance("1m")
+    assert shop.seen == []
+    assert len(shop.refusals()) == 1
 
 
 @pytest.mark.parametrize("archive", [True, False])

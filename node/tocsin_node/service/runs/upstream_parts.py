@@ -15,7 +15,10 @@ from tocsin_node.admission import Violations
 from tocsin_node.core.model import CHILD_MARK, LISTING, Family, Run, RunState, namespace_of
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pipelines import handovers
+from tocsin_node.core.rules.undone_work import written_off
+from tocsin_node.core.store.state import State
 from tocsin_node.core.store.usage import output_size
+from tocsin_node.planning.dismissed_parts import DismissedParts
 from tocsin_node.service.history.runs import WITH_RECORD, ArchivedRuns, Row
 from tocsin_node.service.runs.upstream_outcomes import (
     Outcome,
@@ -30,6 +33,7 @@ PAGE_PARTS_MAX = 500
 PAGE_BYTES = 1 << 20  # a page ends with the part that reaches this size
 NAME_CHARS_MAX = 128  # of a part or host
 
+_SUCCEEDED = run_pb2.RUN_STATE_SUCCEEDED
 _TOKEN = re.compile(rf"([0-9]{{1,6}}) ([0-9]{{1,6}}) (\S{{1,{NAME_CHARS_MAX}}})")
 
 
@@ -60,16 +64,19 @@ async def one(archive: ArchivedRuns, parent: Run, part: str) -> run_pb2.GetUpstr
     if run is None or has_lost_output(run):
         archived, _ = await _archived(archive, name, name, with_first=True)
         run = _better(run, archived.get(name))
-    if run is None or not _is_part(run, parent):
-        return run_pb2.GetUpstreamResponse()
-    return run_pb2.GetUpstreamResponse(outcomes=[_outcome(run)])
+    if run is not None and _is_part(run, parent):
+        return run_pb2.GetUpstreamResponse(outcomes=[_outcome(run)])
+    if part in _dismissed_names(archive.state, parent):
+        return run_pb2.GetUpstreamResponse(outcomes=[_dismissal(parent, part)])
+    return run_pb2.GetUpstreamResponse()
 
 
 async def page(archive: ArchivedRuns, parent: Run, start: Position) -> run_pb2.GetUpstreamResponse:
     family = _family(parent)
     response = run_pb2.GetUpstreamResponse(part_count=_part_count(family))
     runs, has_more = await _children(archive, parent, start.last_part)
-    parts, successes, last = start
+    last = start.last_part
+    found: dict[str, Outcome] = {}
     size_bytes = 0
     for run in runs:
         if size_bytes >= PAGE_BYTES:
@@ -77,10 +84,15 @@ async def page(archive: ArchivedRuns, parent: Run, start: Position) -> run_pb2.G
             break
         last = run.part_name
         if _is_part(run, parent):
-            response.outcomes.append(_outcome(run))
+            found[last] = _outcome(run)
             size_bytes += output_size(run)
-            parts += 1
-            successes += run.state is RunState.SUCCEEDED
+    for part in _dismissed_names(archive.state, parent) - found.keys():
+        if part > start.last_part and (part <= last or not has_more):
+            found[part] = _dismissal(parent, part)
+    response.outcomes.extend(found[part] for part in sorted(found))
+
+    parts = start.part_count + len(found)
+    successes = start.success_count + sum(each.state == _SUCCEEDED for each in found.values())
     if has_more:
         response.next_page_token = f"{parts} {successes} {last}"
     elif (parts, successes) != (_part_count(family), children.success_count(family)):
@@ -174,6 +186,20 @@ def _is_part(run: Run, parent: Run) -> bool:
     family = _family(parent)
     # If all have succeeded, a failure is outdated, or is from a list that was replaced.
     return run.state is RunState.SUCCEEDED or children.success_count(family) < _part_count(family)
+
+
+def _dismissed_names(state: State, parent: Run) -> set[str]:
+    """A part that was dismissed before it was created has no run. Only its dismissal names it."""
+    family, job = _family(parent), state.job(parent.job)
+    if job is None or children.done_count(family) == children.success_count(family):
+        return set()
+    own = written_off.records_of_parts(state, job.name, parent.name)
+    return {*DismissedParts(state, job).of_run(parent), *(each.part for each in own)}
+
+
+def _dismissal(parent: Run, part: str) -> Outcome:
+    name = parent.name + CHILD_MARK + part
+    return outcome(name, RunState.CANCELLED, b"", b"", ("", "it was dismissed"))
 
 
 def _key_uid(run: Run) -> int:
