@@ -27,7 +27,7 @@ def may_pass(state: State, upstream: Run, job: str) -> bool:
 
 def offered_by(state: State, ended: Run) -> Handover | None:
     """The copy that all the followers of a run share in memory."""
-    if state.schema < schemas.FOLLOWS_EACH_DAY or state.job(ended.job) is None:
+    if state.schema < schemas.HANDOVERS or state.job(ended.job) is None:
         return None
     return copy_of(ended, state.payload_of(ended))
 
