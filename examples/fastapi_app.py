@@ -55,7 +55,7 @@ async def start_report(report_id: UUID, report: Report, request: Request) -> dic
 
 @app.get("/reports/{report_id}")
 async def read_report(report_id: UUID, request: Request) -> dict[str, object]:
-    run = await request.state.tocsin.get_run(f"{build.name}/manual-{report_id}", with_archived=True)
+    run = await request.state.tocsin.get_run(f"{build.name}/manual-{report_id}")
     return {"state": run.state, "result": run.result_json}
 
 

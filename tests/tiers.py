@@ -156,6 +156,7 @@ BROAD_FILES = (
     "features/test_archived_runs.py",
     "features/test_blocked_events.py",
     "features/test_deploy_warnings.py",
+    "features/test_downstream.py",
     "features/test_failing_workers.py",
     "features/test_fan_out_combined.py",
     "features/test_fixed_delay.py",

@@ -3,6 +3,7 @@
 import functools
 import logging
 from collections.abc import Iterable, Mapping
+from numbers import Integral
 from typing import Any
 
 from tocsin import _values
@@ -84,15 +85,15 @@ def put_input(
 
 def put_key(
     trigger: job_pb2.TriggerJobRequest | job_pb2.TriggerJobsRequest.Trigger,
-    key: str | None,
+    key: str | int | None,
     *,
     keep_existing: bool,
     keep_unfinished: bool,
 ) -> None:
     if key is not None:
         trigger.key = to_key(key)
-        if "{{param." in key:
-            _warn_of_placeholder(key)
+        if "{{param." in trigger.key:
+            _warn_of_placeholder(trigger.key)
     if not (keep_existing or keep_unfinished):
         return
     if problem := keep_problem(key, keep_existing=keep_existing, keep_unfinished=keep_unfinished):
@@ -110,7 +111,7 @@ def _warn_of_placeholder(key: str) -> None:
     )
 
 
-def keep_problem(key: str | None, *, keep_existing: bool, keep_unfinished: bool) -> str:
+def keep_problem(key: str | int | None, *, keep_existing: bool, keep_unfinished: bool) -> str:
     """Why a trigger cannot have these options. Empty if it can."""
     if keep_existing and keep_unfinished:
         return "give keep_existing or keep_unfinished, not both; each keeps a waiting run"
@@ -122,9 +123,15 @@ def keep_problem(key: str | None, *, keep_existing: bool, keep_unfinished: bool)
 
 
 def to_key(key: object) -> str:
-    """Checks a trigger's key. An empty one is refused, as nothing could cancel its run by it."""
+    """Checks a trigger's key. An empty one is refused, as nothing could cancel its run by it.
+
+    An integer, such as a primary key, stands for its digits.
+    """
+    if isinstance(key, Integral) and not isinstance(key, bool):
+        key = str(int(key))
     if not isinstance(key, str):
-        raise TypeError(f"key: got {type(key).__name__}, expected text such as 'order-7'")
+        kind = type(key).__name__
+        raise TypeError(f"key: got {kind}, expected text such as 'order-7', or an integer")
     if not 1 <= len(key) <= KEY_CHARS_MAX:
         raise ValueError(f"key: got {len(key)} characters, allowed: 1 to {KEY_CHARS_MAX}")
     try:
@@ -149,8 +156,8 @@ def key_term(key: str) -> str:
     return 'key="{}"'.format(key.replace('"', '""'))
 
 
-def repeats_key(keys: Iterable[str | None]) -> bool:
-    given = list(filter(None, keys))
+def repeats_key(keys: Iterable[str | int | None]) -> bool:
+    given = [str(key) for key in keys if key not in (None, "")]
     return len(set(given)) < len(given)
 
 

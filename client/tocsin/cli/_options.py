@@ -57,6 +57,7 @@ class Settings:
             from tocsin.client import Client  # noqa: PLC0415 - neither help nor `up` needs gRPC
 
         client = Client(self.target, timeout=self.timeout_s, credentials=self.credentials)
+        client._require_cluster()
         client._use_exact_parents()
         return client
 
