@@ -162,6 +162,7 @@ class Site:
     def __init__(self, folder, cluster, admin, settings):
         self.folder, self.cluster, self.admin, self.settings = folder, cluster, admin, settings
         self.scratch = cluster.scratch
+        self.credential = "shop-editor"  # of web processes and commands
         self.log = folder / "web.log"
         self._calls = folder / "calls"
         self._calls.touch()
@@ -170,7 +171,7 @@ class Site:
         for name, text in files.items():
             (folder / f"{name}.py").write_text(text)
 
-    def environment(self, credential="shop-editor", **settings):
+    def environment(self, credential=None, **settings):
         inherited = self.scratch.client_environment().get("PYTHONPATH", "")
         return {
             "DJANGO_SETTINGS_MODULE": "settings",
@@ -178,7 +179,7 @@ class Site:
             "PYTHONDONTWRITEBYTECODE": "1",
             "SITE_CALLS": str(self._calls),
             "SITE_SETTINGS": json.dumps(self.settings | settings),
-            "TOCSIN_CREDENTIALS": str(self.folder / f"{credential}.cred"),
+            "TOCSIN_CREDENTIALS": str(self.folder / f"{credential or self.credential}.cred"),
         }
 
     def tocsin(self, *arguments):
