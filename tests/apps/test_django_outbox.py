@@ -35,11 +35,11 @@ def test_each_namespace_gets_one_relay_on_a_queue_that_it_uses(run, tmp_path):  
         file.write("""TOCSIN |= {
             "relay_every": "1m",
             "queues": ["default", "slow"],
-            "job_defaults": {"max_attempts": 1, "executor": "process", "labels": {"owner": "web"}},
+            "job_defaults": {"max_attempts": 1, "labels": {"owner": "web"}},
         }""")
     printed = run(f"""{WITH_RELAY}
         for name, queue in ("default/a", "slow"), ("books/b", "slow"), ("books/c", "slow"):
-            worker.job(name=name, handler=name[-1], queue=queue, executor=None)(lambda: None)
+            worker.job(name=name, handler=name[-1], queue=queue)(lambda: None)
         worker.sync(client, fail_on_warning=True)
         for job in client.list_jobs(filter="label.tocsin.generated=relay"):
             print(job.name, job.queue, job.schedules[0].interval, job.labels["owner"])

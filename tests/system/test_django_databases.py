@@ -149,11 +149,14 @@ async def test_each_namespace_has_its_own_relay_and_shard(tmp_path):
         async with shards.client() as admin:
             shard = await shards.add_shard(admin)
             await asyncio.to_thread(site.tocsin, "access", "onboard", "books", "--dir", tmp_path)
-            await admin.move_namespace("books", shard)
-        roles = {"both": ("editor:shop", "editor:books"), "workers": ("worker:shop", "worker:books")}
+            await admin.move_namespaces(["books"], to=shard)
+        roles = {
+            "both": ("editor:shop", "editor:books"),
+            "workers": ("worker:shop", "worker:books"),
+        }
         for name, each in roles.items():
             options = [f"--role={role}" for role in each]
-            site.tocsin("credentials", "create", name, *options, "--file", tmp_path / f"{name}.cred")
+            site.tocsin("token", "create", name, *options, "--file", tmp_path / f"{name}.cred")
         site.settings["TOCSIN"] = {
             "app": "shop",
             "namespace": "shop",

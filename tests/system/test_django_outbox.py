@@ -127,12 +127,17 @@ def test_a_result_raises_before_the_commit_and_works_after_it(web):
                 with pytest.raises(TransactionManagementError, match="non_atomic_requests"):
                     read()
         assert isinstance(run, tocsin.Run) and not run.repeated
-        assert run.wait(60).result_json == "R-1"
+        assert run.wait(60, downstream=True).result_json == "R-1"
+        assert asyncio.run(run.wait_async(60, check=True, downstream=True)).result_json == "R-1"
         assert tocsin.Client().get_run(early_name).result_json == "R-1"
         assert [each.result_json for each in runs.wait(60)] == ["R-2", "R-3"]
         assert moved.replaced and count == 1 and count > 0 and f"{count}" == "1"
         with pytest.raises(TransactionManagementError):
             undone.wait(60)
+        with atomic():
+            remind.using(key=7, delay="1h").trigger("r")
+            counts = remind.cancel([7, 8]), remind.cancel("7")
+        assert counts == (1, 0)
         timer.trigger("r")
         assert (remind.cancel(["r", "unknown"]), remind.cancel("r"), remind.cancel([])) == (1, 0, 0)
     """)

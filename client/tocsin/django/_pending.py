@@ -166,18 +166,16 @@ class Waiter:
     """Waits for runs like the project's client, but first for the acceptance of pending ones."""
 
     def wait_for_runs(
-        self, runs: Iterable[Run], timeout: float | None = None, *, check: bool = False
+        self, runs: Iterable[Run], timeout: float | None = None, **options: Any
     ) -> list[Run]:
         start = time.monotonic()
         found = off_the_loop(lambda: [_accepted(run, _left(timeout, start)) for run in runs])
-        return project_worker()._client().wait_for_runs(found, _left(timeout, start), check=check)
+        return project_worker()._client().wait_for_runs(found, _left(timeout, start), **options)
 
-    async def _wait_async(self, run: Run, timeout: float | None, *, check: bool) -> Run:
+    async def _wait_async(self, run: Run, timeout: float | None, **options: Any) -> Run:
         start = time.monotonic()
         found = await sync_to_async(_accepted)(run, timeout)
-        return (
-            await project_worker()._client()._wait_async(found, _left(timeout, start), check=check)
-        )
+        return await project_worker()._client()._wait_async(found, _left(timeout, start), **options)
 
 
 def _accepted(run: Run, timeout: float | None) -> Run:
