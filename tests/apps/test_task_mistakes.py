@@ -96,6 +96,9 @@ async def test_a_repeat_with_another_time_names_the_first_run(cluster, args, opt
         ("countdown", "use delay="),
         ("eta", "use at="),
         ("expires", "start_deadline="),
+        ("link", "after=.*ctx.upstream"),
+        ("link_error", ":failure"),
+        ("rate_limit", r"@worker.job\(rate="),
         ("queue", r"@worker.job\(queue="),
         ("task_id", "request_id="),
     ],
@@ -108,8 +111,17 @@ def test_an_option_of_apply_async_names_its_equivalent(worker, option, advice):
         welcome.using(**{option: 1})
 
 
+@pytest.mark.parametrize("method", ["s", "si", "signature"])
+def test_a_signature_names_the_equivalents_of_a_canvas(worker, method):
+    @worker.job
+    def welcome(user_id: int): ...
+
+    with pytest.raises(AttributeError, match=r"after=\[welcome\].*welcome.trigger_many.*parts="):
+        getattr(welcome, method)(7)
+
+
 def test_a_rate_limit_is_called_rate(worker):
-    with pytest.raises(ValueError, match="did you mean rate"):
+    with pytest.raises(ValueError, match="use rate, which counts the starts on all workers"):
 
         @worker.job(rate_limit="10/m")
         def welcome(user_id: int): ...
