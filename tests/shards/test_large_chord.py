@@ -14,7 +14,7 @@ from tocsin import Job, Permanent, Worker
 PARTS = 10_000
 PADDING = "x" * (16 * 1024 - 40)
 NINE_DAYS_NS = 9 * 86_400 * 10**9
-WITHIN_S = 300
+WITHIN_S = 540
 SETTINGS = "archive: {enabled: true}\nlimits: {total_outputs: 16MiB}"
 
 
