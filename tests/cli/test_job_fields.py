@@ -38,6 +38,8 @@ def sample(kind):
         return kind.names[-1]
     if kind is values.PARAM:
         return "day"
+    if kind is values.RATE:
+        return "5/1s"
     return "k=v" if isinstance(kind, values.Pairs) or kind is values.HOSTS else "90s"
 
 

@@ -100,6 +100,7 @@ OMITTED = {
     "only workers and the leader's lease timer act on it": "attempt_timeout_ms",
     "it follows from another option": "schedules.kind after.job",
     "`users.subscribe_to_all` sets it, because it needs its own namespace": "notify.all_namespaces",
+    "no rule reads it, and the swarm search generates it": "rate",
     "it needs listed parts, which the swarm search generates": "fan_out.min_parts",
     "it needs a day parameter and inferred policies, which admission gives it": "merges_days",
     "the cluster sets it": "calendars schedules.rules schedules.decided_s schedules.late_s "

@@ -75,7 +75,8 @@ async def test_no_limit_is_passed_and_a_change_of_the_leader_lets_nothing_past_i
     await node.create("a/x", max_concurrent_runs=2, **allow)
     await node.create("a/y", **allow, **key)
     await node.create("a/z", **allow, **key)
-    names = ("a/x", "a/v", "a/y", "a/z", "b/w")
+    # Jobs take turns, so `a/x` needs more runs than the others to reach its own limit.
+    names = ("a/x", "a/x", "a/v", "a/y", "a/z", "b/w")
     for name in ("a/v", "b/w"):
         await node.create(name, **allow)
     waits = {await node.trigger(name) for name in names for _ in range(8)}

@@ -111,8 +111,6 @@ EDITS = (
     Edit("concurrency_key", STEPS, KEYED),
     Edit("hold_key", STEPS, {"hold_key": False}),
     Edit("max_concurrent_per_key", STEPS, {"max_per_key": 5}, KEYED),
-    Edit("rate", STEPS, {"rate": "1/1m"}),
-    Edit("rate", STEPS, {"rate": None}, {"rate": "1/1s"}),
     # Attempts
     Edit("retry", STEPS, {"max_attempts": 1}),
     Edit("retry", STEPS, {"max_attempts": 9}, {"max_attempts": 1}),
@@ -141,6 +139,9 @@ EDITS = (
     Edit("fan_out.host_wait_ms", STEPS, {"host_wait": "5m"}, HOSTS),
     Edit("fan_out.jitter_ms", STEPS, {"jitter": "50m"}, HOSTS, **SCHEDULED),
     Edit("fan_out.min_parts", STEPS, {"min_parts": 9}, LISTS),
+    # A seed picks its edit by position, so new ones go last.
+    Edit("rate", STEPS, {"rate": "1/1m"}),
+    Edit("rate", STEPS, {"rate": None}, {"rate": "1/1s"}),
 )
 RENAME, REMOVAL, STAGING = "rename", "removal", "staging"
 TASK = {"handler": "task"}  # The workers of the bad deploy lack it.
