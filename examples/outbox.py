@@ -10,10 +10,11 @@ The first command creates the tables and places an order. Its transaction also s
 the table `outbox`, and the job `relay` sends that to Tocsin. See docs/guide/recipes.md.
 """
 
+import contextlib
 import functools
 import os
 import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -75,7 +76,7 @@ worker = Worker(app="outbox", namespace="shop", slots=4)
 
 @functools.cache
 def client() -> Client:
-    """Only the relay needs a client, so the application works without access to the cluster."""
+    """Only the worker needs a client, so the application works without access to the cluster."""
     return Client()
 
 
@@ -140,10 +141,22 @@ class Store:
             self.db.execute(update, [error, id, error])
 
 
+@contextlib.contextmanager
+def stores() -> Iterator[list[Store]]:
+    with connect(autocommit=True) as db:
+        yield [Store(db)]
+
+
+@worker.before_attempt
+def check_timer(ctx: Context) -> Awaitable[None] | None:
+    """Stops a timer whose cancellation or move has not been relayed yet."""
+    return outbox.check_timer(ctx, client, stores)
+
+
 @worker.job(fixed_delay="1s", retry_initial="1s", priority=9)
 def relay(ctx: Context) -> None:
-    with connect(autocommit=True) as db:
-        outbox.relay(ctx, client(), [Store(db)])
+    with stores() as opened:
+        outbox.relay(ctx, client(), opened)
 
 
 @worker.job(every="5m")

@@ -24,6 +24,7 @@ from tests.docs.pages import ROOT, block, blocks
 from tests.support import waiting
 from tests.support.cluster import running
 from tests.support.postgres import running_pgbouncer, running_postgres
+from tests.support.timer_threads import ending_timer_threads
 from tocsin import ApiError, Client, Permanent, Snooze, Worker
 from tocsin.testing import Cluster, run_handler
 
@@ -263,7 +264,8 @@ async def shop(outbox):
         await cluster.advance(0.5)
         for job in (outbox.relay, outbox.check_outbox):
             await cluster.client.pause_job(job.name, hold=False)
-        yield shop
+        with ending_timer_threads():
+            yield shop
 
 
 async def test_a_row_that_commits_after_a_newer_one_is_sent(shop, outbox):
@@ -274,6 +276,19 @@ async def test_a_row_that_commits_after_a_newer_one_is_sent(shop, outbox):
         assert (len(shop.keys), confirmations(outbox)) == (1, [1])
     await shop.relay()
     assert (len(shop.keys), confirmations(outbox), rows(outbox)) == (2, [1, 1], [])
+
+
+async def test_a_timer_does_not_run_while_its_cancellation_waits_for_the_relay(shop, outbox):
+    with outbox.connect() as db:
+        for key in ("cancelled", "wanted"):
+            outbox.enqueue(db, outbox.confirm.using(key=key, delay="1m"), order_id=0)
+    await shop.relay()
+    with outbox.connect() as db:
+        outbox.enqueue_cancel(db, outbox.confirm, "cancelled")
+    await shop.cluster.advance("2m")
+    wanted = await shop.cluster.client.get_by_key(CONFIRM, "wanted")
+    cancelled = await shop.cluster.client.get_by_key(CONFIRM, "cancelled")
+    assert (shop.keys, cancelled.state, rows(outbox)) == ([wanted.idempotency_key], "CANCELLED", [])
 
 
 async def test_two_relays_that_read_the_same_rows_create_one_run_each(shop, outbox, monkeypatch):

@@ -6,8 +6,9 @@ concurrency key, or of their job and timer key. Two keys with one hash merely wa
 """
 
 import hashlib
+import time
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any, cast
 
 from tocsin._convert.params import KEYS_MAX, to_key
@@ -38,6 +39,7 @@ class Entry:
         order_lane, timer_lane: Signed 64-bit numbers, or None. Rows that share one stay in order.
         days: The dates that `today` and `yesterday` meant at the call. Usually empty.
         age: The seconds since the row was inserted, by the database's clock. It is not a column.
+        read_time: The value of `time.monotonic` at which it had that age. Leave it out.
     """
 
     job: str
@@ -48,13 +50,14 @@ class Entry:
     timer_lane: int | None = None
     days: str = ""
     age: float = 0.0
+    read_time: float = field(default_factory=time.monotonic, compare=False, repr=False)
 
     def columns(self) -> dict[str, Any]:
         """Returns the values to store, by name."""
         return {name: getattr(self, name) for name in COLUMNS}
 
 
-COLUMNS = tuple(each.name for each in fields(Entry) if each.name != "age")
+COLUMNS = tuple(each.name for each in fields(Entry) if each.name not in ("age", "read_time"))
 
 
 def trigger_entry(job: JobFunction[..., Any], /, *args: Any, **kwargs: Any) -> Entry:

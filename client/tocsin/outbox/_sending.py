@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, cast
 
 from tocsin._transport.retry import new_request_id
 from tocsin.client import AsyncClient, Client
@@ -33,6 +35,11 @@ def is_outage(answer: Answer) -> bool:
 def is_accepted(answer: Answer) -> bool:
     """RUN_NOT_FOUND answers the repeat of an accepted trigger whose run is no longer kept."""
     return not isinstance(answer, ApiError) or answer.reason == "RUN_NOT_FOUND"
+
+
+def _has_age(entry: Entry) -> bool:
+    """Whether it is a stored timer, which the cluster must judge as of the time of its call."""
+    return entry.timer_lane is not None and entry.age > 0
 
 
 class _Sending:
@@ -99,7 +106,8 @@ class _Sending:
         request = job_pb2.TriggerJobsRequest(request_id=new_request_id(), triggers=triggers)
         await self._client._require_fields(request)
         router = self._client._pool
-        done = await router.call(lambda s: s.jobs.TriggerJobs, request, within=self._within)
+        method = self._with_ages("TriggerJobs", dict(zip(group, request.triggers, strict=True)))
+        done = await router.call(method, request, within=self._within)
         answers: list[Answer] = []
         for trigger, result in zip(request.triggers, done.results, strict=True):
             if result.HasField("run"):
@@ -128,7 +136,7 @@ class _Sending:
         try:
             if entry.is_cancel:
                 return await self._cancel(job_pb2.CancelByKeyRequest.FromString(entry.request))
-            return await self._trigger(self._message(at))
+            return await self._trigger(at)
         except ApiError as error:
             return error
 
@@ -137,13 +145,30 @@ class _Sending:
         done = await router.call(lambda s: s.jobs.CancelByKey, request, within=self._within)
         return done.cancelled_count
 
-    async def _trigger(self, message: _Message) -> run_pb2.Run:
+    async def _trigger(self, at: int) -> run_pb2.Run:
+        message = self._message(at)
         # A batched trigger has the fields of both single calls, under the same numbers.
         is_later = message.HasField("when")
         kind = job_pb2.TriggerJobLaterRequest if is_later else job_pb2.TriggerJobRequest
         request = kind.FromString(message.SerializeToString())
         await self._client._require_fields(request)
-        return await self._client._triggers.trigger(request, within=self._within)
+        if not _has_age(self._entries[at]):
+            return await self._client._triggers.trigger(request, within=self._within)
+        method = self._with_ages("TriggerJobLater" if is_later else "TriggerJob", {at: request})
+        done = await self._client._pool.call(method, request, within=self._within)
+        return cast("run_pb2.Run", done.run)
+
+    def _with_ages(self, method: str, messages: Mapping[int, Any]) -> Callable[[Any], Any]:
+        """Selects a method for each try of a call, and first brings the ages up to date."""
+
+        def select(stubs: Any) -> Any:
+            for at, message in messages.items():
+                if _has_age(entry := self._entries[at]):
+                    age_s = entry.age + time.monotonic() - entry.read_time
+                    message.age.FromMilliseconds(int(age_s * 1_000))
+            return getattr(stubs.jobs, method)
+
+        return select
 
     def _message(self, at: int) -> _Message:
         entry = self._entries[at]
