@@ -48,6 +48,7 @@ stages=(
   --stage shapes "$pytest tests/chaos/test_shapes.py -s"
   --stage fleet "$fleet overload && $fleet crowd && $fleet dead && $fleet haproxy"
   --stage failover "$pytest tests/chaos/test_failover.py -s"
+  --stage signups "TOCSIN_TEST_SEED=${TOCSIN_TEST_SEED:-$now} $pytest tests/chaos/test_signups.py -s"
   --stage soak "$pytest tests/chaos/test_soak.py -s"
   --stage retention "$pytest tests/chaos/test_retention.py -s"
   --stage handover "make .tools/kubernetes/.installed && $pytest $LONG_HANDOVER"
