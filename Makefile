@@ -23,7 +23,7 @@ RUNTIME := $(or $(wildcard .venv/.installed),.venv/.runtime)
 DIST := dist
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up dist test test-slow test-celery test-system test-prometheus3 test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up dist test test-slow test-celery test-oldest-django test-system test-prometheus3 test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         check-javascript docs pictures docs-site check-docs proto cost bench bench-peers chaos chaos-quick clean
 
 help: ## list the targets
@@ -53,6 +53,11 @@ test-slow: .venv/.installed .tools/celery/.installed .tools/grpcio-tools/.instal
 
 test-celery: .venv/.installed .tools/celery/.installed ## test the import from Celery beat, on the older libraries that Celery requires
 	PYTHONPATH=$(CURDIR)/.tools/celery $(BIN)/python -m pytest tests/celery $(TIME_LIMIT) $(ARGS)
+
+# The other suites run the same files on the newest Django.
+DJANGO_TESTS := $(wildcard tests/*/test_django*.py) tests/system/test_signups.py
+test-oldest-django: .venv/.installed .tools/oldest-django/.installed ## run the tests of Django on its oldest supported version; needs PostgreSQL and PgBouncer
+	PYTHONPATH=$(CURDIR)/.tools/oldest-django $(BIN)/python -m pytest $(DJANGO_TESTS) $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
 test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root and the packages in .ci/packages
 	rm -rf build/hosts .tools/hosts
@@ -256,9 +261,11 @@ $(BIN)/pip:
 	npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund
 	@touch $@
 
-.tools/celery/.installed: tests/celery/requirements.lock | $(BIN)/pip
+.tools/celery/.installed: tests/celery/requirements.lock
+.tools/oldest-django/.installed: proto/oldest-django.lock
+.tools/celery/.installed .tools/oldest-django/.installed: | $(BIN)/pip
 	rm -rf $(@D)
-	$(BIN)/python $(PIP_INSTALL) --target $(@D) -r $<
+	$(BIN)/python $(PIP_INSTALL) --target $(@D) -r $^
 	@touch $@
 
 .tools/kubernetes/.installed: tests/kubernetes/programs.lock

@@ -33,6 +33,14 @@ def test_the_oldest_node_lock_pins_the_node_extra_at_its_lower_bounds():
     assert {name: locked.get(name) for name in bounds} == bounds
 
 
+def test_the_oldest_django_lock_pins_its_extra_at_the_lower_bound():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    lines = (ROOT / "proto/oldest-django.lock").read_text().splitlines()
+    locked = versions((line for line in lines if not line.startswith("#")), "==")
+    bounds = versions(project["optional-dependencies"]["django"], ">=")
+    assert {name: locked.get(name) for name in bounds} == bounds
+
+
 def test_the_client_allows_the_dateutil_that_botocore_and_celery_install():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     allowed = {each.name: each.specifier for each in map(Requirement, project["dependencies"])}
