@@ -8,6 +8,7 @@ from unittest import mock
 
 import pytest
 
+from tests.support.bounds import lowered
 from tests.support.mailing import fail_first_attempt, shop  # noqa: F401
 from tests.support.old_schemas import held_at
 from tocsin import After, Job, Permanent, Trigger, Worker
@@ -161,6 +162,25 @@ async def test_a_rebuilt_run_continues_at_its_last_wake(shop, parts, has_trigger
     await evict_the_first_hour(shop, "dun")
     await shop.repair()
     assert shop.effects == sorted(["hour 1", "hour 2", "hour 3"] * 2)
+
+
+async def test_runs_that_snoozed_still_share_a_row_and_lose_no_wake(shop):
+    woken = set()
+
+    @shop.job(**HOURLY | {"cron": "0 1-6 1 1 *"})
+    async def dun(ctx):
+        if ctx.run in woken and shop.is_broken:
+            raise Permanent
+        await shop.mail.trigger_async(f"hour {ctx.nominal_time.hour}")
+        if ctx.run not in woken:
+            woken.add(ctx.run)
+            raise Snooze("1m")
+
+    with lowered({"rules.undone_work.undone.ENTRIES_MAX": 2}):
+        await shop.start()
+        await shop.advance("6h10m")
+        await shop.repair()
+    assert shop.effects == sorted([f"hour {hour}" for hour in range(1, 7)] * 2)
 
 
 async def test_a_repair_after_the_triggered_job_has_returned_repeats_no_effect(shop):

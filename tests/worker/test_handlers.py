@@ -3,6 +3,7 @@
 import asyncio
 import concurrent.futures
 import contextlib
+import dataclasses
 import functools
 import json
 import logging
@@ -393,6 +394,9 @@ def test_attempts_of_a_run_share_a_trace_and_have_spans_of_their_own() -> None:
     assert second.traceparent.split("-")[1] == trace == first.trace_id
     assert second.traceparent.split("-")[2] != span
     assert other.trace_id != trace
+    repeat = dataclasses.replace(first, run="a/b/manual-2")
+    assert repeat.trace_id == trace
+    assert repeat.traceparent != first.traceparent
 
 
 async def test_a_change_of_leader_is_one_line_in_the_log_of_a_worker(
