@@ -18,6 +18,7 @@ from tocsin.errors import Snooze
 # ruff: noqa: F811
 
 
+@pytest.mark.slow
 async def test_retries_a_failover_and_a_late_repair_repeat_no_effect(shop):
     @shop.job(cron="0 1 1 * *")
     def campaign():
@@ -286,6 +287,7 @@ async def test_a_stored_work_id_is_sent_as_it_is_and_is_checked(shop):
         assert "32 lowercase hex digits" in refused.message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_steady", [True, False], ids=["steady", "by-chance"])
 @pytest.mark.parametrize("seed", range(25))
 async def test_random_handlers_never_give_two_works_one_key(shop, seed, is_steady):

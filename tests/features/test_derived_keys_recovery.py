@@ -164,6 +164,7 @@ async def test_a_rebuilt_run_continues_at_its_last_wake(shop, parts, has_trigger
     assert shop.effects == sorted(["hour 1", "hour 2", "hour 3"] * 2)
 
 
+@pytest.mark.slow
 async def test_runs_that_snoozed_still_share_a_row_and_lose_no_wake(shop):
     woken = set()
 

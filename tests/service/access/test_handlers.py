@@ -162,12 +162,12 @@ async def test_a_retried_handler_triggers_once_with_the_workers_credential(teams
     worker, sent, done = Worker(app="shop", queues=["red"], credentials=path), [], []
 
     @worker.job(overlap="allow")
-    def receipt(order_id: int):
-        sent.append(order_id)
+    def receipt(ctx: Context, order_id: int):
+        sent.append((order_id, ctx.idempotency_key))
 
     @worker.job(retry_initial="1s")
     def charge(ctx: Context, order_id: int):
-        receipt.using(request_id=f"receipt-{order_id}").trigger(order_id)
+        receipt.trigger(order_id)
         if ctx.attempt == 1:
             raise ConnectionError
         done.append("charge")
@@ -199,14 +199,14 @@ async def test_a_retried_handler_triggers_once_with_the_workers_credential(teams
             await client.trigger("charge", args={"order_id": 7})
             await client.trigger("fan_out")
             await client.trigger("impatient")
-            await until(lambda: len(done) == 3 and len(sent) >= 6)
+            await until(lambda: len(done) == 3 and len(sent) >= 7)
             with pytest.raises(NotAllowed, match="only from a handler"):
                 await receipt.trigger_async(8)
         finally:
             stop.set()
             await serving
             worker._use_client(None)
-    assert sorted(sent) == [1, 2, 3, 4, 5, 7]
+    assert sorted(order for order, _ in set(sent)) == [1, 2, 3, 4, 5, 7]
 
 
 async def test_a_handler_cannot_start_a_run_during_a_pause(teams):
