@@ -186,7 +186,7 @@ async def test_a_run_that_memory_keeps_without_its_output_is_archived_with_it(cl
     name = await ran(cluster, key="order-1", text="whole")
     await cluster.advance(10)
     await cluster.client.apply_job(job("red/other"))
-    assert (await cluster.client.get_run(name)).erased
+    assert (await cluster.client.get_run(name, with_archived=False)).erased
     assert (await cluster.client.get_run(name, with_archived=True)).result == b'"whole"'
     assert (await cluster.client.get_by_key("red/a", "order-1", with_archived=True)).name == name
 

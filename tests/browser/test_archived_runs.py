@@ -29,7 +29,7 @@ async def test_running_an_evicted_night_again_charges_only_who_failed(billing, p
     billing.declined = {(1, "globex"), (2, "acme")}
     await billing.advance("49h")
     with pytest.raises(NotFound):
-        await billing.client.get_run("pay/bill/20250301T010000Z")
+        await billing.client.get_run("pay/bill/20250301T010000Z", with_archived=False)
     billing.declined.clear()
 
     await page.goto(f"{billing.url}/grid?job=pay/bill")

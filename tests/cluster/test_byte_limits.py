@@ -47,7 +47,7 @@ async def test_outputs_are_dropped_and_payloads_and_checkpoints_rejected(small):
             stop.set()
             await serving
         assert [each.result_json for each in saves] == [None] * 64 + ["total_checkpoints"]
-        old = await client.get_run(first.name)
+        old = await client.get_run(first.name, with_archived=False)
         assert (old.state, old.result, old.output_dropped) == ("SUCCEEDED", b"", True)
         assert old.attempts[0].output_dropped
         assert await client.get_run(last.name) == last

@@ -100,7 +100,11 @@ async def test_an_evicted_run_reads_as_it_did_in_memory(cluster):
     live = await client.get_run(await ran(cluster, key="k"))
     await client.apply_job(job("red/a"))
     await ran(cluster)
-    for call in client.get_run(live.name), client.get_by_key("red/a", "k"):
+    in_memory = {"with_archived": False}
+    for call in (
+        client.get_run(live.name, **in_memory),
+        client.get_by_key("red/a", "k", **in_memory),
+    ):
         with pytest.raises(NotFound):
             await call
     found = await client.get_by_key("red/a", "k", with_archived=True)
@@ -118,7 +122,7 @@ async def test_the_archive_supplies_an_output_that_memory_has_erased(cluster):
     await cluster.client.create_job(job("red/b"))
     await ran(cluster, "red/b")
     await cluster.advance("2h")
-    erased = await cluster.client.get_run(name)
+    erased = await cluster.client.get_run(name, with_archived=False)
     assert erased.erased
     with pytest.raises(ResultUnavailable, match="erased"):
         _ = erased.result_json

@@ -125,9 +125,9 @@ async def test_the_commands_exit_by_the_whole_chain_and_run_get_shows_it(shop):
     assert "chain: UNFINISHED" in shop.tocsin(f"run get {run.name}").stdout
     steps = json.loads(shop.tocsin(f"run get {run.name} -o json").stdout)["chain"]["steps"]
     assert [(step["job"], step["state"]) for step in steps] == [
-        ("default/scan", "SUCCEEDED"),
-        ("default/convert", "SUCCEEDED"),
-        ("default/publish", "PENDING"),
+        ("default/scan", "RUN_STATE_SUCCEEDED"),
+        ("default/convert", "RUN_STATE_SUCCEEDED"),
+        ("default/publish", "RUN_STATE_PENDING"),
     ]
 
 

@@ -334,6 +334,9 @@ class FakeClient:
             raise NotFound(f"no run {name}", reason="RUN_NOT_FOUND")
         return self.runs[0]
 
+    def get_chain(self, name: str, *, stale_ok: bool = False) -> types.Chain:
+        return types.Chain()
+
     def list_runs(
         self, parent: str = "", filter: str = "", *, stale_ok: bool = False, **_: object
     ) -> Iterator[Run]:

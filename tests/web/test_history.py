@@ -103,7 +103,8 @@ async def test_a_log_is_stored_although_its_run_has_left_memory(web, monkeypatch
             patch.setattr("tocsin.worker._capture._logs.Uploader._is_due", lambda *_: False)
             runs = [await (await web.client.trigger("red/b")).wait() for _ in range(3)]
         await until(lambda: not worker._services.logs._logs)
-    assert (await web.teams.root.error("GetRun", name=runs[0].name)).reason == "RUN_NOT_FOUND"
+    evicted = await web.teams.root.error("GetRun", name=runs[0].name, with_archived=False)
+    assert evicted.reason == "RUN_NOT_FOUND"
     assert [await web.read(run.name) for run in runs] == [f"{r.name}\n".encode() for r in runs]
 
     first, second, _ = ({"run": r.name, "fencing_token": r.attempts[0].fencing_token} for r in runs)

@@ -105,7 +105,7 @@ class WaitingRuns:
     def _with_payloads(self, names: Iterable[str]) -> Iterator[Run]:
         for name in names:
             try:
-                yield self._client.get_run(name)
+                yield self._client.get_run(name, with_archived=False)
             except NotFound:
                 continue
 

@@ -67,6 +67,8 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.RepairStep: job_pb2.RepairStep,
     types.Dismissal: job_pb2.Dismissal,
     types.DismissalRecord: run_pb2.DismissalRecord,
+    types.Chain: run_pb2.Chain,
+    types.ChainStep: run_pb2.ChainStep,
     types.Children: run_pb2.Children,
     types.ClusterStatus: cluster_pb2.GetStatusResponse,
     types.Explanation: job_pb2.Explanation,

@@ -289,7 +289,7 @@ def _is_retried(run: Run, bulk: dict[str, Any]) -> bool:
 def _readable(client: Client, names: Iterable[str]) -> Iterator[Run]:
     for name in names:
         with contextlib.suppress(ApiError):  # The retry reports its own errors.
-            yield client.get_run(name)
+            yield client.get_run(name, with_archived=False)
 
 
 def _note_outdated(runs: Iterable[Run]) -> None:

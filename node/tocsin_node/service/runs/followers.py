@@ -41,7 +41,7 @@ class _End(NamedTuple):
 
     run: Run
     state: RunState
-    index: int  # like `time_ms`, only a lower bound if the run has ended again since
+    log_index: int  # like `time_ms`, only a lower bound if the run has ended again since
     time_ms: int
 
 
@@ -101,7 +101,7 @@ class Followers:
     async def _repaired(self, name: str, end: _End) -> list[Follower]:
         """The runs that a repair has made for a job that missed an end, and has changed since."""
         job = self._state.job(name)
-        if job is None or job.version < end.index:
+        if job is None or job.version < end.log_index:
             return []
         return [Follower(name, run) for run in await self._runs(name, end)]
 
@@ -159,7 +159,7 @@ def _has_followed(state: State, name: str, end: _End) -> bool | None:
     for version in surplus.versions(state, job, state.time_ms):
         if version.start_index <= end.run.end_index:
             answers.add(end.state in dependants.followed_ends(version.spec, end.run.job))
-        if version.start_index < end.index or version.start_index == job.uid:
+        if version.start_index < end.log_index or version.start_index == job.uid:
             return answers.pop() if len(answers) == 1 else None
     return None
 
@@ -192,12 +192,14 @@ def _is_follower(run: Run, end: _End) -> bool:
     # A run that a hold has merged names only the newest of its upstream runs.
     if origin.covers_count > 1 and origin.inherited and upstream.origin.period:
         has_time = periods.includes(origin.inherited, upstream.origin.period)
-        was_waiting = run.end_time_ms is None or run.end_index > end.index
+        was_waiting = run.end_time_ms is None or run.end_index > end.log_index
         if has_time and was_waiting and origin.upstream.startswith(f"{upstream.job}/"):
             return True
     if origin.upstream != upstream.name or origin.upstream_end not in (None, end.state):
         return False
-    return origin.create_index >= end.index  # Otherwise it follows an earlier end, or a namesake.
+    return (
+        origin.create_index >= end.log_index
+    )  # Otherwise it follows an earlier end, or a namesake.
 
 
 def _cover(runs: list[Run], end: _End) -> bool:
