@@ -1,7 +1,8 @@
 """What Django's outbox adds to a trigger, and how one key's backlog drains. Needs PostgreSQL.
 
-Each case alternates with the same calls through `using(client)`, which bypasses the outbox. The
-database syncs each commit. No worker runs, and this process calls the relay's function itself.
+Each case alternates with the same calls through `using(client)`, which bypasses the outbox. A
+task's `enqueue` alternates with a job's `trigger`. The database syncs each commit. No worker runs,
+and this process calls the relay's function itself.
 
 python -m bench.outbox [--rounds 200] [--backlog 20000] [--json]
 """
@@ -20,6 +21,7 @@ from django import db
 from django.conf import settings
 from django.core.management import call_command
 from django.db import transaction
+from django.tasks import task
 from psycopg.conninfo import conninfo_to_dict
 
 from bench import _cluster
@@ -49,8 +51,12 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             INSTALLED_APPS=["tocsin.django"],
             DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", **database}},
             TOCSIN={"app": "shop", "endpoints": str(cluster.scratch.config)},
+            TASKS={"default": {"BACKEND": "tocsin.django.tasks.Backend"}},
         )
         return await asyncio.to_thread(_measure, options)
+
+
+def receipt(to: str) -> None: ...
 
 
 def _measure(options: argparse.Namespace) -> dict[str, Any]:
@@ -64,6 +70,7 @@ def _measure(options: argparse.Namespace) -> dict[str, Any]:
     @worker.job(params=["account"], concurrency_key="account-{{param.account}}")
     def post(account: str, step: int) -> None: ...
 
+    receipt_task = task(receipt)
     worker.sync()
     try:
         db.connection.cursor().execute("CREATE TABLE orders (number INT)")
@@ -76,6 +83,8 @@ def _measure(options: argparse.Namespace) -> dict[str, Any]:
         calls["twenty"] = _repeated(calls["one"][0]), _repeated(calls["one"][1])
         cases |= {f"transaction_{name}": _in_transaction(*pair) for name, pair in calls.items()}
         found: dict[str, Any] = {name: _compare(*pair, options) for name, pair in cases.items()}
+        enqueue = _compare(lambda: receipt_task.enqueue("a"), calls["one"][0], options)
+        found["enqueue"] = dict(zip(("ms", "trigger_ms", "ratio"), enqueue.values(), strict=True))
 
         sizes = options.backlog // 10, options.backlog
         small, large = (_drain(post, size) for size in sizes)

@@ -24,7 +24,7 @@ SECTIONS = {
     "Errors": ("errors",),
     "Fencing and idempotency": ("fencing", "idempotency"),
     "Webhooks": ("webhooks",),
-    "Django": ("django",),
+    "Django": ("django", "django.tasks"),
     "Outbox": ("outbox",),
     "Testing": ("testing",),
 }

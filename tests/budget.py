@@ -41,6 +41,8 @@ UPGRADE = (
     "release/test_stored_data.py",
 )
 OUTSIDE_SYSTEMS = (
+    "apps/test_django_tasks.py::test_the_backend_keeps_djangos_contract",
+    "apps/test_django_tests.py::test_triggers_are_recorded_under_djangos_runner",
     "browser/test_actions.py::test_search_retry_and_cancel_runs",
     "browser/test_sign_in.py",
     "celery/test_celery.py",

@@ -17,7 +17,7 @@ BYPASSED_LABEL = "tocsin.bypassed-decorator"
 # Marks a job that Tocsin declares for an application. Its value is the kind, such as RELAY. No
 # programmer has named such a job, so it is neither the old nor the new job of a rename.
 GENERATED_LABEL = "tocsin.generated"
-RELAY = "relay"
+RELAY, TASK = "relay", "task"
 LABELS_MAX = 32  # as in the nodes
 
 

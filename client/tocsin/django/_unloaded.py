@@ -13,7 +13,7 @@ _SKIPPED = {"conftest", "locale", "migrations", "node_modules", "static", "templ
 
 
 def warnings() -> Iterator[str]:
-    modules = dict(_modules()) if apps.ready else {}
+    modules = dict(project_modules()) if apps.ready else {}
     for module in sorted(modules.keys() - sys.modules.keys()):
         if found := ", ".join(_declarations(modules[module])):
             yield (
@@ -22,9 +22,11 @@ def warnings() -> Iterator[str]:
             )
 
 
-def _modules() -> Iterator[tuple[str, Path]]:
+def project_modules() -> Iterator[tuple[str, Path]]:
     """The modules of the installed apps and of the package that has the settings, except tests."""
-    roots = [(each.name, each.path) for each in apps.get_app_configs()]
+    # The path of an app that is a single module is the folder around it.
+    packages = (each for each in apps.get_app_configs() if hasattr(each.module, "__path__"))
+    roots = [(each.name, each.path) for each in packages]
     project = (settings.SETTINGS_MODULE or "").partition(".")[0]
     roots += [(project, path) for path in getattr(sys.modules.get(project), "__path__", ())]
     for package, root in roots:

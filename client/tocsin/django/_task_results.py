@@ -1,0 +1,146 @@
+"""Builds Django's `TaskResult` from a trigger or a run."""
+
+import builtins
+import json
+import re
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from django.conf import settings
+from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks.base import TaskError
+from django.tasks.exceptions import TaskResultDoesNotExist
+from django.utils import timezone
+
+from tocsin import errors
+from tocsin.django._testing import is_test
+from tocsin.errors import NotFound, ResultUnavailable
+from tocsin.types import Attempt, AttemptOutcome, Run, RunState
+from tocsin.v1 import job_pb2
+lazy from tocsin.django import _outbox, _recorder, _store
+lazy from tocsin.django._task_jobs import TaskJob
+lazy from tocsin.django._worker import project_worker
+
+_STATUS = {
+    RunState.LEASED: TaskResultStatus.RUNNING,
+    RunState.SUCCEEDED: TaskResultStatus.SUCCESSFUL,
+    RunState.FAILED: TaskResultStatus.FAILED,
+    RunState.CANCELLED: TaskResultStatus.FAILED,
+}
+_UNCOUNTED = AttemptOutcome.RELEASED, AttemptOutcome.SNOOZED
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Result(TaskResult):
+    """A task can succeed although its value was not kept, which must not look like None."""
+
+    @property
+    def return_value(self) -> Any:
+        value = super().return_value
+        if isinstance(value, ResultUnavailable):
+            raise value
+        return value
+
+
+def read(job: TaskJob, request_id: str) -> Result:
+    """The outbox is read first, because a row is deleted only after its run was created."""
+    name = f"{job.triggering.declared_name}/manual-{request_id}"
+    result_id = job.result_id(name)
+    if unsent := _unsent(job, request_id):
+        request, create_time = unsent
+        payload = job_pb2.TriggerJobsRequest.Trigger.FromString(request).payload_override
+        return ready(job.task, result_id, json.loads(payload or b"{}"), create_time)
+    if _outbox.is_recording():
+        raise TaskResultDoesNotExist(result_id)
+    try:
+        run = project_worker()._client().get_run(name, with_archived=True)
+    except NotFound:
+        raise TaskResultDoesNotExist(result_id) from None
+    return _of_run(job.task, result_id, run)
+
+
+def _unsent(job: TaskJob, request_id: str) -> tuple[bytes, datetime | None] | None:
+    """The request of a trigger that has not reached the cluster, and the time of its call."""
+    name = job.triggering.declared_name
+    if is_test():  # A test may query only the databases that it names.
+        for call in _recorder.calls():
+            entry = call.ticket.entry
+            if (entry.job, entry.request_id) == (name, request_id) and not call.ticket.is_accepted:
+                return entry.request, call.time
+        return None
+    for alias in filter(_store.has_outbox, _store.aliases()):
+        if row := _store.rows(alias).filter(job=name, request_id=request_id).first():
+            return bytes(row.request), row.create_time
+    return None
+
+
+def ready(task: Task, id: str, arguments: dict[str, Any], enqueued_at: datetime | None) -> Result:
+    """The result of a task that has not started. `arguments` are those of its job."""
+    return Result(
+        task=task,
+        id=id,
+        status=TaskResultStatus.READY,
+        enqueued_at=local(enqueued_at),
+        started_at=None,
+        last_attempted_at=None,
+        finished_at=None,
+        args=arguments.get("args") or [],
+        kwargs=arguments.get("kwargs") or {},
+        backend=task.backend,
+        errors=[],
+        worker_ids=[],
+    )
+
+
+def _of_run(task: Task, id: str, run: Run) -> Result:
+    result = ready(task, id, json.loads(run.payload or b"{}"), run.create_time)
+    update(result, status=_STATUS.get(run.state, result.status), finished_at=local(run.end_time))
+    if attempts := [each for each in run.attempts if each.outcome not in _UNCOUNTED]:
+        update(
+            result,
+            started_at=local(attempts[0].start_time),
+            last_attempted_at=local(attempts[-1].start_time),
+            worker_ids=[each.worker_id for each in attempts],
+            errors=[_error(each) for each in attempts if each.error],
+        )
+    if run.state is RunState.SUCCEEDED:
+        try:
+            update(result, _return_value=run.result_json)
+        except ResultUnavailable as error:
+            update(result, _return_value=error)
+    return result
+
+
+def update(result: TaskResult, **fields: Any) -> None:
+    """A result is frozen, and Django's own backends change it in this way."""
+    for name, value in fields.items():
+        object.__setattr__(result, name, value)
+
+
+def local(time: datetime | None) -> datetime | None:
+    """Makes a time comparable with `timezone.now()`, which is naive without `USE_TZ`."""
+    if time is None or settings.USE_TZ or timezone.is_naive(time):
+        return time
+    return timezone.make_naive(time, timezone.get_default_timezone())
+
+
+def _error(attempt: Attempt) -> TaskError:
+    assert attempt.error is not None, "only a failed attempt is converted"
+    traceback = attempt.details.traceback if attempt.details else ""
+    return TaskError(
+        exception_class_path=_class_path(attempt.error.kind, traceback),
+        traceback=traceback or str(attempt.error),
+    )
+
+
+def _class_path(kind: str, traceback: str) -> str:
+    """The kind of an error is its class's name. Only the traceback has the class's module."""
+    modules = re.findall(rf"^((?:\w+\.)*){re.escape(kind)}(?::|$)", traceback, re.MULTILINE)
+    if modules and modules[-1]:
+        return modules[-1] + kind
+    for module in (builtins, errors):
+        found = getattr(module, kind, None)
+        if isinstance(found, type) and issubclass(found, BaseException):
+            return f"{module.__name__}.{kind}"
+    return "tocsin.errors.AttemptFailed"  # A lost worker, for example, has raised nothing.
