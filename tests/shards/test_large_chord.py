@@ -5,10 +5,11 @@ import contextlib
 import sys
 import time
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
+from tests.support import api, shards
 from tests.support.async_waiting import until
-from tests.support.shards import sharded
 from tocsin import Job, Permanent, Worker
 
 PARTS = 10_000
@@ -59,8 +60,12 @@ async def first_run(client, job):
 
 
 async def test_a_total_over_10000_parts(tmp_path, monkeypatch):
+    # Six nodes and a worker share this thread, so its elections get more time than usual.
+    monkeypatch.setattr(api, "until", partial(until, within_s=WITHIN_S))
+    monkeypatch.setattr(shards, "until", api.until)
+    monkeypatch.setattr(shards, "DEADLINE_S", WITHIN_S)
     options = {"nodes": 3, "more": SETTINGS, "timeout": "[3s, 5s]"}
-    async with sharded(tmp_path, **options) as cluster:
+    async with shards.sharded(tmp_path, **options) as cluster:
         endpoints = list(cluster.config.api_addresses().values())
         await cluster.place("pay", 0)
         async with cluster.client(timeout=60) as client, metering(endpoints, {"7"}):
