@@ -19,6 +19,7 @@ pytest.register_assert_rewrite("tests.support", "tests.release.printed")
 # Files run in parallel, so the long ones start first and the short ones fill the end.
 LONG_FIRST = (
     "cluster/test_survival",
+    "shards/test_large_chord",
     "properties/test_histories",
     "fuzz/",
     "leader/false_alarms/",

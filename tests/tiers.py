@@ -174,6 +174,7 @@ BROAD_FILES = (
     "features/test_repair_backoffs.py",
     "features/test_repeated_runs.py",
     "features/test_tasks.py",
+    "features/test_upstream.py",
     "features/test_trigger_priority.py",
     "imports/test_kubernetes.py",
     "imports/test_kubernetes_places.py",
