@@ -168,3 +168,23 @@ async def test_an_outage_does_not_shorten_a_delay_that_is_set_while_the_time_is_
         assert [round(each / 60_000) for each in errors_ms] == [0, 0, 0]
         assert (await stubs.jobs.TriggerJobLater(single)).run.due_time == first.due_time
         assert (await stubs.runs.RescheduleRun(move)).run.due_time == moved.due_time
+
+
+async def test_the_age_of_a_trigger_does_not_count_back_from_provisional_time(tmp_path):
+    parsed, name = config(tmp_path, 3), "default/j"
+    timer = job_pb2.TriggerJobLaterRequest(name=name, key="k", request_id="due")
+    timer.delay.FromMilliseconds(1)
+    async with running(parsed) as cluster:
+        stubs = cluster.stubs[await cluster.leader()]
+        job = job_pb2.Job(name=name, handler="h")
+        await stubs.jobs.CreateJob(job_pb2.CreateJobRequest(job=job, request_id="create"))
+        due = (await stubs.jobs.TriggerJobLater(timer)).run
+    offsets_ms = {"n1": 5 * HOUR_MS, "n2": 6 * HOUR_MS, "n3": 7 * HOUR_MS}
+    async with running_with(parsed, offsets_ms) as cluster:
+        stubs = cluster.stubs[await cluster.leader()]
+        timer.request_id = "set-during-the-outage"
+        timer.delay.FromMilliseconds(24 * HOUR_MS)
+        timer.age.FromMilliseconds(3 * HOUR_MS)
+        assert (await stubs.jobs.TriggerJobLater(timer)).run.name != due.name
+        kept = (await stubs.runs.GetRun(run_pb2.GetRunRequest(name=due.name))).run
+        assert kept.state == run_pb2.RUN_STATE_PENDING

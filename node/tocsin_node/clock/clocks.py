@@ -129,6 +129,12 @@ class ClusterClock:
         start_ms = self._time.step_target_ms(*self._read()) if delay_ms else None
         return 0 if start_ms is None else start_ms + delay_ms
 
+    def likely_now_ms(self) -> int:
+        """A leader's best guess of the true time, which cluster time can be far behind."""
+        if (target_ms := self._time.step_target_ms(*self._read())) is not None:
+            return target_ms
+        return self._time.now(*self._read())
+
     def skew_ms(self, node_id: str) -> int | None:
         """A member's wall time minus cluster time; None if it is not known."""
         return self._time.skew_ms(node_id, *self._read())
@@ -234,6 +240,9 @@ class SharedClock(ClusterClock):
 
     def now_ms(self) -> int:
         return max(self._newest_stamp_ms, self.host.wall_ms())
+
+    def likely_now_ms(self) -> int:
+        return self.now_ms()
 
     def observe(self, stamp_ms: int, *, is_provisional: bool = False, source: str = "") -> None:
         self._newest_stamp_ms = max(self._newest_stamp_ms, stamp_ms)
