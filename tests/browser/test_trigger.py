@@ -64,7 +64,10 @@ async def test_trigger_with_one_argument_keeps_the_others(site, page):
         'Enter a JSON value, such as true, 3 or "text".'
     )
     await page.get_by_label("dry_run").fill("true")
+    await page.get_by_label("Priority").fill("0")
     await page.get_by_role("button", name="Trigger").click()
     await expect(page.locator("#input")).to_contain_text("test")
     run = await site.client.get_run(page.url.partition("/runs/")[2])
     assert json.loads(run.payload) == stored | {"segment": "test"}
+    assert run.priority == 0
+    await expect(page.locator(".facts div", has_text="Priority")).to_have_text("Priority0")

@@ -94,3 +94,14 @@ async def test_the_later_settings_of_an_http_job_are_stored(site):
     keys |= {"poll_url": "/{{response.id}}", "trusted_origins": ["https://*.example.com"]}
     job = (await call(site, "CreateJob", {"job": "a", **keys}))["job"]
     assert json.loads(base64.b64decode(job["payload"])).items() >= keys.items()
+
+
+async def test_a_rate_and_a_triggers_priority(site):
+    for job in {"job": "a", "handler": "h"}, {"job": {"name": "b", "handler": "h"}}:
+        keys = job if isinstance(job["job"], str) else job["job"]
+        keys["rate"] = "5 a second"
+        assert "RUNS/INTERVAL" in str(await call(site, "CreateJob", job, 400))
+        keys["rate"] = "5/1s"
+        assert (await call(site, "CreateJob", job))["job"]["rate"] == "5/1s"
+    assert (await call(site, "TriggerJob", {"name": "a", "priority": 0}))["run"]["priority"] == 0
+    await call(site, "TriggerJob", {"name": "a", "priority": 10}, 400)
