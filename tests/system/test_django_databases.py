@@ -3,11 +3,12 @@
 import asyncio
 import contextlib
 import shutil
+import sqlite3
 
 from tests.support.django_site import postgres_database, running_site
 from tests.support.postgres import Postgres, running_postgres
 from tests.support.shard_processes import ShardedCluster
-from tests.system.test_django_outbox import RELAY, die_after, query, rows
+from tests.system.test_django_outbox import die_after, query, relay_error, rows
 
 ROUTER = """
 class ReplicaRouter:
@@ -33,13 +34,6 @@ def sqlite(folder, **more):
     return {"ENGINE": "django.db.backends.sqlite3", "NAME": name, "OPTIONS": options, **more}
 
 
-def relay_ends(site, state):
-    """Waits for a run of the relay that starts from now on and ends in this state."""
-    return site.until(
-        lambda: (run := site.admin.trigger(RELAY).wait(60)).state == state and run, f"relay {state}"
-    )
-
-
 def test_without_the_table_a_trigger_waits_for_the_commit_and_the_relay_fails(tmp_path):
     with running_site(tmp_path, {"default": sqlite(tmp_path)}) as site, site.web() as web:
         site.manage("tocsin_sync")
@@ -58,12 +52,12 @@ def test_without_the_table_a_trigger_waits_for_the_commit_and_the_relay_fails(tm
         """
         web.run(code.format("before"))
         assert "manage.py migrate --database default" in site.log.read_text()
-        assert "manage.py migrate" in relay_ends(site, "FAILED").attempts[-1].error.message
+        assert "manage.py migrate" in relay_error(site)
         assert "manage.py migrate" in site.manage("tocsin_outbox", code=1)
 
         site.manage("migrate")
         site.manage("makemigrations", "tocsin", "--check")
-        relay_ends(site, "SUCCEEDED")
+        assert relay_error(site) == ""
         with site.frozen("n1"):
             web.run("with atomic(): mail.trigger('outage')")
         web.run(code.format("after"))
@@ -136,7 +130,7 @@ def test_a_replica_that_lags_changes_nothing(tmp_path):
             """)
         assert rows(server) == []
         site.start_worker()
-        relay_ends(site, "SUCCEEDED")
+        assert relay_error(site) == ""
         assert site.finished("post", "r", 2) == [["r", 1], ["r", 2]]
         assert sorted(site.finished("mail", "", 2)) == ["both", "read-only"]
 
@@ -169,7 +163,12 @@ async def test_each_namespace_has_its_own_relay_and_shard(tmp_path):
         site.manage("tocsin_sync")
         site.start_worker(credential="workers")
 
+        site.admin.pause_job("books/shop-outbox")
         die_after(site, "mail.trigger('dead'); book.trigger('dead')")
+        with contextlib.closing(sqlite3.connect(tmp_path / "shop.db", 60, autocommit=True)) as db:
+            db.execute("UPDATE tocsin_outbox SET create_time = datetime('now', '-1 hour')")
+        assert "a trigger of books/book: not sent yet" in relay_error(site)
+        site.admin.resume_job("books/shop-outbox")
         site.until(lambda: site.calls("mail") == site.calls("book") == ["dead"])
         with site.web() as web, site.paused_relay():
             web.run("mail.trigger('warm').wait(60); book.trigger('warm').wait(60)")

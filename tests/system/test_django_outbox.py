@@ -315,6 +315,32 @@ def test_a_refused_row_stays_holds_only_its_key_and_pages(site, web, server, tmp
         site.scratch.kill("sender")
 
 
+def relay_error(site):
+    """The error of a new run of the relay. Empty if it succeeds."""
+    run = site.admin.trigger(RELAY).wait(60)
+    return "" if run.state == "SUCCEEDED" else run.attempts[-1].error.message
+
+
+def test_the_rows_of_an_earlier_name_are_reported_and_can_be_adopted(site, server):
+    with site.web(TOCSIN={"app": "store"}) as earlier:
+        earlier.run("with atomic(): die_at_commit(); mail.trigger('n-1')")
+    age_rows(server)
+    assert relay_error(site) == ""  # It may belong to an application that shares the database.
+    query(server, "UPDATE tocsin_outbox SET create_time = now() - interval '1 hour'")
+    assert "an earlier name" in relay_error(site)
+    query(server, "UPDATE tocsin_outbox SET job = 'unknown'")
+    assert relay_error(site) == ""
+    query(server, "UPDATE tocsin_outbox SET create_time = now() - interval '4 days'")
+    assert "an earlier name" in relay_error(site)
+    query(server, "UPDATE tocsin_outbox SET job = 'mail'")
+
+    assert "add --adopt store" in site.manage("tocsin_outbox")
+    assert site.calls("mail", "n-") == []
+    site.manage("tocsin_outbox", "--adopt", "store")
+    assert site.finished("mail", "n-", 1) == ["n-1"]
+    assert (relay_error(site), rows(server)) == ("", [])
+
+
 def test_a_backlog_passes_a_quota_and_one_busy_slot_in_order(site, server):
     onboard = "access", "onboard", "shop", "--dir", str(site.folder), "--yes", "--max-pending-runs"
     site.tocsin(*onboard, "150")

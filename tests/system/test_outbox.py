@@ -501,6 +501,19 @@ async def test_a_backlog_of_one_key_does_not_delay_another(shop, outbox, ledger,
     assert ledger.steps == {"acme": list(range(10)), "globex": [0]}
 
 
+async def test_a_relay_that_keeps_sending_still_reports_stuck_rows(shop, outbox):
+    def relay_and_report(ctx):
+        with outbox.connect(autocommit=True) as db:
+            stores = [outbox.Store(db)]
+            outbox.outbox.relay(ctx, outbox.client(), stores, stuck=lambda store: "row 7 is stuck")
+
+    for snoozes, error in (0, Snooze), (15, Permanent):
+        place(outbox)
+        with pytest.raises(error):
+            await asyncio.to_thread(run_handler, relay_and_report, after_snoozes=snoozes)
+    assert rows(outbox) == []
+
+
 async def test_a_row_that_commits_between_two_pages_is_not_passed(
     shop, outbox, ledger, monkeypatch
 ):

@@ -7,9 +7,9 @@ them is the main relay, which also takes any row that belongs to none of the oth
 
 from collections.abc import Collection
 from datetime import timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from django.db.models import Q
+from django.db.models import Q, QuerySet
 from django.db.models.functions import Now
 
 from tocsin import outbox
@@ -23,7 +23,12 @@ from tocsin.django._worker import ProjectWorker, project_worker
 from tocsin.outbox import Place
 from tocsin.types import Job
 
+if TYPE_CHECKING:
+    from tocsin.django.models import Outbox
+
 STUCK = timedelta(minutes=1)  # the age at which a refused row fails the relay
+LATE = timedelta(minutes=15)  # the same for any other row, unless three periods are longer
+LOST = timedelta(days=3)  # the same for the row of a job that this application does not know
 HEAD_START = timedelta(seconds=2)  # A younger row is probably being sent by its caller.
 
 
@@ -60,14 +65,29 @@ class _RelayedStore(_store.Store):
         if not _store.has_outbox(self.alias):
             # Another database may be a replica, or one that Django does not manage.
             return _store.missing_table(self.alias) if self.alias == _store.aliases()[0] else ""
-        old = self._rows().exclude(error="").filter(create_time__lt=Now() - STUCK)
-        first = old.order_by("id").defer("request").first()
-        if first is None:
-            return ""
-        return (
-            f"the cluster refuses {old.count():,} of the rows in {self}; the first is {first}; "
-            "to list them, run: manage.py tocsin_outbox"
-        )
+        refused = self._rows().exclude(error="")
+        if found := _describe(refused, STUCK):
+            return f"the cluster refuses rows in {self}: {found}"
+
+        # A row that no relay takes never gets an error, so only its age shows that it is stuck.
+        worker = project_worker()
+        late = max(LATE, 3 * worker.relay_every)
+        if found := _describe(_store.rows(self.alias), late):
+            return f"rows have waited for over {late} in {self}: {found}"
+        others = _store.rows_of_other_apps(self.alias)
+        own_jobs = {each.document.job.name for each in worker._declarations.values()}
+        if found := _describe(others.filter(job__in=own_jobs), late) or _describe(others, LOST):
+            return f"rows of another application, or of an earlier name, wait in {self}: {found}"
+        return ""
+
+
+def _describe(rows: QuerySet[Outbox], age: timedelta) -> str:
+    """Describes those of the rows that are older than `age`. Empty if there are none."""
+    old = rows.filter(create_time__lt=Now() - age)
+    first = old.order_by("id").defer("request").first()
+    if first is None:
+        return ""
+    return f"{old.count():,} in all, first {first}; to list them, run: manage.py tocsin_outbox"
 
 
 def handler_name(worker: ProjectWorker) -> str:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 INSERT_ROWS = 250
 
+_TEST_SUFFIX = " (test)"
 _IS_REFUSED = ExpressionWrapper(~Q(error=""), output_field=BooleanField())
 _READ_ONLY_STATE = "25006"  # of PostgreSQL
 _READ_ONLY_CODES = 1290, 1792  # of MySQL
@@ -96,10 +97,20 @@ def rows(alias: str) -> QuerySet[Outbox]:
     return _model().objects.using(alias).filter(app=_app())
 
 
+def rows_of_other_apps(alias: str) -> QuerySet[Outbox]:
+    """Those of applications that share the database, or of this one's earlier name."""
+    return _model().objects.using(alias).exclude(app=_app()).exclude(app__endswith=_TEST_SUFFIX)
+
+
+def adopt(alias: str, app: str) -> int:
+    """Makes another application's rows this one's, and returns how many."""
+    return rows_of_other_apps(alias).filter(app=app).update(app=_app())
+
+
 def _app() -> str:
     """No relay takes a test's rows, even if the test has reached the real database."""
     app = str(project_worker().app)
-    return f"{app} (test)" if is_test() else app
+    return app + _TEST_SUFFIX if is_test() else app
 
 
 def insert(alias: str, entries: Sequence[Entry]) -> list[Place]:

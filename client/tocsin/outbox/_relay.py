@@ -18,6 +18,7 @@ from tocsin.outbox._order import PAGE_ROWS, Sender, Store, lanes_of
 
 FIRST_ROUNDS = 10  # the rows of one lane that the first sweep sends from a page
 LONG_LANES_S = 20.0  # how long the second sweep may take
+SNOOZES_MIN = 15  # before a run that still sends rows may fail
 
 
 def relay[S: Store](
@@ -35,8 +36,8 @@ def relay[S: Store](
     Args:
         stuck: Describes the rows of a store that need a person, or returns "" if there are none.
             Without it, another job must report them.
-        patience: For how long after its due time a run may go on sending before it reports a
-            problem.
+        patience: A run that still sends rows reports a problem only this long after its due time.
+            Make it the job's period, so that the next run is then waiting to continue.
 
     Raises:
         Snooze: It has sent rows, so there may be more.
@@ -57,13 +58,18 @@ def relay[S: Store](
             problems.append(f"{store}: {error}")
             first_error = first_error or error
 
-    is_overdue = ctx.due_time is None or datetime.now(UTC) - ctx.due_time > patience
-    if accepted_count and not (is_overdue and problems):
+    if accepted_count and not (problems and _has_gone_on_for_long(ctx, patience)):
         raise Snooze(1, f"sent {accepted_count:,} rows of the outbox, and looks for more")
     if first_error:
         raise AttemptFailed("; ".join(problems), kind="outbox") from first_error
     if problems:
         raise Permanent("; ".join(problems), kind="outbox")
+
+
+def _has_gone_on_for_long(ctx: Context, patience: timedelta) -> bool:
+    """The due time alone does not show that, because a run is late after an outage."""
+    is_overdue = ctx.due_time is None or datetime.now(UTC) - ctx.due_time > patience
+    return is_overdue and ctx.snooze_count >= SNOOZES_MIN
 
 
 def _send_all(sender: Sender) -> int:
