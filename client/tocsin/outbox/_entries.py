@@ -70,7 +70,7 @@ def trigger_entry(job: JobFunction[..., Any], /, *args: Any, **kwargs: Any) -> E
     return of_request(own, own._request(args, kwargs))
 
 
-def cancel_entry(job: JobFunction[..., Any], key: str, /, *, reason: str = "") -> Entry:
+def cancel_entry(job: JobFunction[..., Any], key: str | int, /, *, reason: str = "") -> Entry:
     """Returns the entry for `job.cancel(key)`.
 
     Raises:
@@ -114,7 +114,7 @@ def of_request(
     )
 
 
-def checked_keys(keys: str | Iterable[str], reason: str) -> list[str]:
+def checked_keys(keys: str | int | Iterable[str | int], reason: str) -> list[str]:
     """The keys of a cancellation. Raises TypeError or ValueError if no cluster accepts it."""
     is_many = isinstance(keys, Iterable) and not isinstance(keys, str | bytes)
     checked = list(map(to_key, keys)) if is_many else [to_key(keys)]
