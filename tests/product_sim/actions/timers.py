@@ -41,7 +41,7 @@ async def retry_after_cancelling(sim, job):
 
 
 async def get_timer(sim, job):
-    await sim.user_of(job).get_by_key(job, sim.rng.choice(KEYS))
+    await sim.user_of(job).get_by_key(job, sim.rng.choice(KEYS), with_archived=False)
 
 
 async def repeat_a_call(sim, job):
