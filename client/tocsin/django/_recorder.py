@@ -85,7 +85,7 @@ def calls() -> list[_Call]:
     stored = [each.ticket for each in made if each.ticket.place]
     # SQLite gives the ID of a row that was rolled back to the next row.
     owners = {(each.alias, each.place.id): each for each in stored if each.place}
-    kept = set()
+    kept: set[int] = set()
     for alias in {each.alias for each in stored if not each.is_accepted}:
         ids = _store.rows(alias).values_list("id", flat=True)
         kept.update(id(owners[alias, row]) for row in ids if (alias, row) in owners)

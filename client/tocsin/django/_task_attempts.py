@@ -65,7 +65,7 @@ class Attempt:
 
     def _call(self) -> Any:
         task, result = self._job.task, self._result
-        first = [TaskContext(task_result=result)] if task.takes_context else []
+        first: list[object] = [TaskContext(task_result=result)] if task.takes_context else []
         return task.func(*first, *result.args, **result.kwargs)
 
     def _succeed(self, value: object) -> Any:

@@ -21,6 +21,7 @@ from django.tasks import Task
 from django.urls import get_resolver
 
 from tocsin.django import _unloaded
+from tocsin.django.tasks import AnyTask
 from tocsin.worker._declaring._copies import _globals
 
 _DECORATORS = frozenset({"django.tasks.task", "django.tasks.base.task"})
@@ -41,7 +42,7 @@ def import_modules(skipped: Collection[str]) -> None:
         decorators |= wrappers
 
 
-def loaded_tasks() -> Iterator[Task]:
+def loaded_tasks() -> Iterator[AnyTask]:
     """The tasks among the globals of all modules, whichever backend they name."""
     for module in list(sys.modules):
         for value in list(_globals(module).values()):

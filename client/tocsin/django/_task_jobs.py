@@ -24,6 +24,7 @@ from tocsin.context import Context
 from tocsin.django import _task_discovery, tasks
 from tocsin.django._task_attempts import Attempt
 from tocsin.django._task_parameters import TaskParameters
+from tocsin.django.tasks import AnyTask
 from tocsin.worker import JobFunction
 from tocsin.worker._declaring._declared import Triggering, as_handler
 lazy from tocsin.django._worker import project_worker
@@ -46,7 +47,7 @@ class TaskJob:
         tag: Identifies the job in the ID of a result, which has no room for its name.
     """
 
-    task: Task
+    task: AnyTask
     tag: str
     function: JobFunction[..., Any]
     parameters: TaskParameters
@@ -92,12 +93,12 @@ def tagged(tag: str) -> TaskJob | None:
     return _jobs.get(tag)
 
 
-def jobs_of(task: Task) -> list[TaskJob]:
+def jobs_of(task: AnyTask) -> list[TaskJob]:
     """Those of a task's jobs that this process has declared."""
     return [each for each in list(_jobs.values()) if each.task.module_path == task.module_path]
 
 
-def job_of(task: Task) -> TaskJob:
+def job_of(task: AnyTask) -> TaskJob:
     """Raises InvalidTask if a sync would not create a job that runs this task."""
     original = _original(task)
     if task.func is not original.func:
@@ -117,13 +118,13 @@ def job_of(task: Task) -> TaskJob:
         return _jobs[tag]
 
 
-def _original(task: Task) -> Task:
+def _original(task: AnyTask) -> AnyTask:
     """The task that a worker finds at this one's path, without the changes of `using`."""
     found = getattr(sys.modules.get(task.func.__module__), task.func.__qualname__, None)
     return found if isinstance(found, Task) else tasks._created.get(task.module_path, task)
 
 
-def _declare(task: Task) -> TaskJob:
+def _declare(task: AnyTask) -> TaskJob:
     worker = project_worker()
     if task.module_path not in _parameters:
         _parameters[task.module_path] = TaskParameters(_caller(task), task)
@@ -144,7 +145,7 @@ def _declare(task: Task) -> TaskJob:
     return TaskJob(task=task, tag=_tag(_full_name(task)), function=function, parameters=parameters)
 
 
-def _caller(task: Task) -> Callable[..., Any]:
+def _caller(task: AnyTask) -> Callable[..., Any]:
     """The function of the task's jobs. It has the task's name, which messages show."""
 
     def plain(
@@ -163,13 +164,13 @@ def _caller(task: Task) -> Callable[..., Any]:
     return caller
 
 
-def _attempt(task: Task, ctx: Context, arguments: Mapping[str, Any]) -> Attempt:
+def _attempt(task: AnyTask, ctx: Context, arguments: Mapping[str, Any]) -> Attempt:
     """The run may be of a queue that the settings no longer name. It has no result to read then."""
     job = _named.get(ctx.job.partition("/")[2]) or job_of(task)
     return Attempt(job, ctx, arguments)
 
 
-def _full_name(task: Task) -> str:
+def _full_name(task: AnyTask) -> str:
     if task.queue_name == DEFAULT_TASK_QUEUE_NAME:
         return task.module_path
     return f"{task.module_path}-{task.queue_name}"

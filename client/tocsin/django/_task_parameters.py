@@ -12,13 +12,12 @@ from collections.abc import Callable, Mapping
 from inspect import Parameter
 from typing import Any
 
-from django.tasks import Task
-
 from tocsin._signature import Parameters, signature_of
+from tocsin.django.tasks import AnyTask
 
 
 class TaskParameters(Parameters):
-    def __init__(self, caller: Callable[..., Any], task: Task) -> None:
+    def __init__(self, caller: Callable[..., Any], task: AnyTask) -> None:
         super().__init__(caller)
         self._task = task
         self._context = [None] if task.takes_context else []

@@ -3,18 +3,20 @@
 import builtins
 import json
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
 from django.conf import settings
-from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks import TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
 from django.tasks.exceptions import TaskResultDoesNotExist
 from django.utils import timezone
 
 from tocsin import errors
 from tocsin.django._testing import is_test
+from tocsin.django.tasks import AnyResult, AnyTask
 from tocsin.errors import NotFound, ResultUnavailable
 from tocsin.types import Attempt, AttemptOutcome, Run, RunState
 from tocsin.v1 import job_pb2
@@ -32,7 +34,7 @@ _UNCOUNTED = AttemptOutcome.RELEASED, AttemptOutcome.SNOOZED
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Result(TaskResult):
+class Result(TaskResult):  # type: ignore[misc, type-arg]  # The stubs lack `frozen`.
     """A task can succeed although its value was not kept, which must not look like None."""
 
     @property
@@ -75,7 +77,9 @@ def _unsent(job: TaskJob, request_id: str) -> tuple[bytes, datetime | None] | No
     return None
 
 
-def ready(task: Task, id: str, arguments: dict[str, Any], enqueued_at: datetime | None) -> Result:
+def ready(
+    task: AnyTask, id: str, arguments: Mapping[str, Any], enqueued_at: datetime | None
+) -> Result:
     """The result of a task that has not started. `arguments` are those of its job."""
     return Result(
         task=task,
@@ -93,7 +97,7 @@ def ready(task: Task, id: str, arguments: dict[str, Any], enqueued_at: datetime 
     )
 
 
-def _of_run(task: Task, id: str, run: Run) -> Result:
+def _of_run(task: AnyTask, id: str, run: Run) -> Result:
     result = ready(task, id, json.loads(run.payload or b"{}"), run.create_time)
     update(result, status=_STATUS.get(run.state, result.status), finished_at=local(run.end_time))
     if attempts := [each for each in run.attempts if each.outcome not in _UNCOUNTED]:
@@ -112,7 +116,7 @@ def _of_run(task: Task, id: str, run: Run) -> Result:
     return result
 
 
-def update(result: TaskResult, **fields: Any) -> None:
+def update(result: AnyResult, **fields: Any) -> None:
     """A result is frozen, and Django's own backends change it in this way."""
     for name, value in fields.items():
         object.__setattr__(result, name, value)
@@ -138,7 +142,7 @@ def _class_path(kind: str, traceback: str) -> str:
     """The kind of an error is its class's name. Only the traceback has the class's module."""
     modules = re.findall(rf"^((?:\w+\.)*){re.escape(kind)}(?::|$)", traceback, re.MULTILINE)
     if modules and modules[-1]:
-        return modules[-1] + kind
+        return f"{modules[-1]}{kind}"
     for module in (builtins, errors):
         found = getattr(module, kind, None)
         if isinstance(found, type) and issubclass(found, BaseException):

@@ -4,6 +4,7 @@ import contextlib
 import pickle
 from datetime import timedelta
 
+import django
 from asgiref.sync import sync_to_async
 from django.db import transaction
 from django.tasks import TaskResultStatus, default_task_backend, signals, task
@@ -72,7 +73,8 @@ class Backend(TransactionTestCase):
         assert before < found.enqueued_at <= found.started_at <= found.finished_at
         assert found.task == tasks.echo
         assert len(found.id) < 64
-        assert pickle.loads(pickle.dumps(found)) == found  # noqa: S301
+        if django.VERSION >= (6, 1):  # Before that, Django cannot pickle a task.
+            assert pickle.loads(pickle.dumps(found)) == found  # noqa: S301
         assert greeting.return_value == "shop Ann !"
 
     async def test_a_wrong_call_raises_and_enqueues_nothing(self):
