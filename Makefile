@@ -54,8 +54,8 @@ test-slow: .venv/.installed .tools/celery/.installed .tools/grpcio-tools/.instal
 test-celery: .venv/.installed .tools/celery/.installed ## test the import from Celery beat, on the older libraries that Celery requires
 	PYTHONPATH=$(CURDIR)/.tools/celery $(BIN)/python -m pytest tests/celery $(TIME_LIMIT) $(ARGS)
 
-# The other suites run the same files on the newest Django.
-DJANGO_TESTS := $(wildcard tests/*/test_django*.py) tests/system/test_signups.py
+# The other suites run the same files on the newest Django. Its tasks need 6.0.
+DJANGO_TESTS := $(filter-out %tasks.py,$(wildcard tests/*/test_django*.py)) tests/system/test_signups.py
 test-oldest-django: .venv/.installed .tools/oldest-django/.installed ## run the tests of Django on its oldest supported version; needs PostgreSQL and PgBouncer
 	PYTHONPATH=$(CURDIR)/.tools/oldest-django $(BIN)/python -m pytest $(DJANGO_TESTS) $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 

@@ -151,7 +151,7 @@ def test_a_rolling_deploy_loses_doubles_and_resumes_nothing(tmp_path, scratch):
             "warning: default/purge: it will not run: "
             "it is paused (legal hold); "
             "when it should run again: tocsin job resume default/purge\n"
-            "shop: 1 updated, 5 unchanged\n"
+            "shop: 1 updated, 6 unchanged\n"  # including the relay of the outbox
         )
         new.manage("shell", "-c", TRIGGER.format("send_reminder", (4,)))
 
