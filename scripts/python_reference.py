@@ -234,9 +234,10 @@ class Page:
         types = get_annotations(cls, format=Format.STRING)
         for field in dataclasses.fields(cls):
             if field.name in types:
-                default = (
-                    field.default_factory() if callable(field.default_factory) else field.default
-                )
+                default = field.default
+                # A field that `repr` hides may have another default each time, such as a time.
+                if callable(field.default_factory) and field.repr:
+                    default = field.default_factory()
                 shown = "" if default is dataclasses.MISSING else f" = {literal(default)}"
                 rows.append(
                     [f"`{field.name}`", f"`{types[field.name]}{shown}`", texts.get(field.name, "")]

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.slow
 WITH_RELAY = """
         from unittest import mock
         from tocsin.django.project import worker
-        mock.patch("tocsin.django._worker._is_test_cluster", return_value=False).start()
+        mock.patch("tocsin.django._assembly.is_test_cluster", return_value=False).start()
 
         def undeclare(name):
             del worker._declarations[name]

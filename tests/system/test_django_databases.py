@@ -165,7 +165,9 @@ async def test_each_namespace_has_its_own_relay_and_shard(tmp_path):
 
         site.admin.pause_job("books/shop-outbox")
         die_after(site, "mail.trigger('dead'); book.trigger('dead')")
-        with contextlib.closing(sqlite3.connect(tmp_path / "shop.db", 60, autocommit=True)) as db:
+        with contextlib.closing(
+            sqlite3.connect(tmp_path / "shop.db", timeout=60, autocommit=True)
+        ) as db:
             db.execute("UPDATE tocsin_outbox SET create_time = datetime('now', '-1 hour')")
         assert "a trigger of books/book: not sent yet" in relay_error(site)
         site.admin.resume_job("books/shop-outbox")

@@ -4,7 +4,7 @@ Importing this module sets up Django and imports the `jobs` module of each insta
 them fails, so does this import, and no command sees an incomplete set of jobs.
 """
 
-from tocsin.django._worker import import_jobs, project_worker
+from tocsin.django._assembly import build, import_jobs
 
 import_jobs()
-worker = project_worker()
+worker = build()

@@ -26,7 +26,7 @@ def relay[S: Store](
     client: Client,
     stores: Iterable[S],
     *,
-    stuck: Callable[[S], str] = lambda store: "",
+    stuck: Callable[[S], str] | None = None,
     patience: timedelta = timedelta(minutes=5),
 ) -> None:
     """Sends the rows of some stores. Call it from the handler of a job that runs regularly.
@@ -52,7 +52,7 @@ def relay[S: Store](
         sender = Sender(client, store, answered=lambda id, entry, answer: ctx.check())
         try:
             accepted_count += _send_all(sender)
-            if problem := stuck(store):
+            if stuck and (problem := stuck(store)):
                 problems.append(problem)
         except Exception as error:  # One database must not hold up the others.
             problems.append(f"{store}: {error}")
