@@ -9,25 +9,33 @@ import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught
 from tests.product_sim.rules import races
-from tests.product_sim.rules.simulation import play
+from tests.product_sim.rules.seeds import play
+from tests.product_sim.rules.simulation import RULES
 from tests.scheduler_sim.simulation import Violation
+from tocsin.client import _downstream, _work_ids
 from tocsin_node.core import given
 from tocsin_node.core.rules.by_request import keyed
 from tocsin_node.core.rules.kernel import jobs
 from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.pipelines import dependants, handovers
+from tocsin_node.leader.dispatch.rates import Rates
 from tocsin_node.leader.dispatch.ready import ReadyOrder
 from tocsin_node.planning.dismissed_parts import DismissedParts
 
 
 def _breaks(rule, *, seed):
+    return _reports(f" rule {rule}", seed=seed, rules=[rule])
+
+
+def _reports(words, *, seed, rules=RULES):
     """Any other failure of the seed does not count."""
 
     def check():
         try:
-            play(seed, rules=[rule])
+            play(seed, rules=rules)
         except Violation as violation:
             print(violation)
-            if f" rule {rule}" in str(violation):
+            if words in str(violation):
                 raise
 
     return check
@@ -75,6 +83,41 @@ MUTATIONS = (
         "pool.levels.get((ticket.priority, ticket.is_alert, ticket.retry))",
         "next(iter(pool.levels.values()), None)",
         _breaks(5, seed=37),
+    ),
+    Mutation(
+        "equal triggers on two pages share a key",
+        _work_ids._place,
+        "checkpoint.hex()",
+        "0",
+        _reports("a shared key", seed=23),
+    ),
+    Mutation(
+        "the followers of a repeated run get new keys",
+        dependants.work_id_after,
+        "idempotency_key(upstream)",
+        "upstream.name",
+        _reports("an unstable key", seed=23),
+    ),
+    Mutation(
+        "a follower gets the result of its upstream job's oldest run",
+        handovers.offered_by,
+        "copy_of(ended,",
+        "copy_of(state.runs[next(iter(state.run_indexes[ended.job].done), ended.name)],",
+        _reports("a wrong handover", seed=23),
+    ),
+    Mutation(
+        "a wait ends with the first run of its chain",
+        _downstream._Chains._steps_after,
+        "return steps",
+        "return ()",
+        _reports("has succeeded before", seed=23),
+    ),
+    Mutation(
+        "a new leader starts a run at once, whatever its job's rate",
+        Rates.begin_term,
+        "self._replica.clock.now_ms()",
+        "0",
+        _reports("a broken rate", seed=13),
     ),
 )
 

@@ -2,7 +2,7 @@
 
 import sys
 
-from tests.product_sim.rules.simulation import play
+from tests.product_sim.rules.seeds import play
 from tests.scheduler_sim.__main__ import main
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ from tests.product_sim.definitions import LISTING
 from tests.product_sim.rules import releases
 from tests.product_sim.rules.model import DAY, first_name
 from tests.scheduler_sim.workers import WorkerProcess
-from tocsin.errors import Permanent
+from tocsin.errors import Permanent, ResultUnavailable
 
 FATES = "succeed", "fail", "fail once", "hang"
 BAD_INPUT = "bad-"  # begins the `order` of a trigger whose every attempt fails
@@ -23,6 +23,7 @@ class Call:
         run: the parent, for a part.
         label: the `order` that it got, or the day on which its `day` is scheduled.
         result: "running", and then "succeeded", "failed", or "interrupted" if it has attempts left.
+        output: what it returns.
     """
 
     job: str
@@ -34,7 +35,10 @@ class Call:
     attempt: int
     host: str
     time: datetime
+    upstream_run: str
+    snooze_count: int
     result: str = "running"
+    output: object = None
 
 
 class TeamWorker(WorkerProcess):
@@ -49,7 +53,7 @@ class TeamWorker(WorkerProcess):
         jobs = whole.jobs() | {releases.PING: {"handler": "ping", "queue": releases.QUEUE}}
         if not is_small:
             del jobs[releases.EXPORT]
-        releases.declare(self.worker, jobs, self._call)
+        releases.declare(self.worker, jobs, whole.functions(self._call))
 
     def _replace(self):
         """The simulation starts the next worker itself."""
@@ -66,6 +70,8 @@ class TeamWorker(WorkerProcess):
             attempt=ctx.attempt,
             host=self.host,
             time=sim.now(),
+            upstream_run=ctx.upstream_run,
+            snooze_count=ctx.snooze_count,
         )
         fate = self._fate(call)
         sim.note(f"{self.host} calls {ctx.run} for {call.label} with key {call.key}: {fate}")
@@ -73,18 +79,24 @@ class TeamWorker(WorkerProcess):
         self.call_count += 1
         result = "interrupted"
         try:
-            if fate == "hang":
-                await sim.hang(self)
-            elif fate == "fail":
-                result = "failed"
-                raise Permanent("on purpose")
-            elif fate == "fail once":
-                raise ConnectionError
+            await self._work(ctx, call, fate)
             result = "succeeded"
+        except Permanent, ResultUnavailable:
+            result = "failed"
+            raise
         finally:
             self.call_count -= 1
             call.result = result
             sim.ended(call, ctx.run)
+        return call.output
+
+    async def _work(self, ctx, call, fate):
+        if fate == "hang":
+            await self._sim.hang(self)
+        elif fate == "fail":
+            raise Permanent("on purpose")
+        elif fate == "fail once":
+            raise ConnectionError
 
     def _label(self, arguments):
         if "day" not in arguments:

@@ -104,37 +104,43 @@ class Release:
             keys["overlap"] = "in_order"
         return keys
 
+    def functions(self, call):
+        """Returns the functions by handler. Each awaits `call(ctx, arguments)`."""
 
-def declare(worker, jobs, call):
-    """Declares jobs on a worker. Their functions await `call(ctx, arguments)`."""
+        async def bill(ctx, day: date, url: str = ""):
+            return await call(ctx, {"day": day, "url": url})
 
-    async def bill(ctx, day: date, url: str = ""):
-        await call(ctx, {"day": day, "url": url})
+        async def customers(ctx, day: date, url: str = ""):
+            await call(ctx, {"day": day, "url": url})
+            return CUSTOMERS
 
-    async def customers(ctx, day: date, url: str = ""):
-        await call(ctx, {"day": day, "url": url})
-        return CUSTOMERS
+        async def report(ctx, day: date):
+            await call(ctx, {"day": day})
 
-    async def report(ctx, day: date):
-        await call(ctx, {"day": day})
+        async def remind(
+            ctx, order: str, currency: str = "USD", url: str = "", lines: list[dict] | None = None
+        ):
+            await call(ctx, {"order": order, "currency": currency, "url": url, "lines": lines})
 
-    async def remind(
-        ctx, order: str, currency: str = "USD", url: str = "", lines: list[dict] | None = None
-    ):
-        await call(ctx, {"order": order, "currency": currency, "url": url, "lines": lines})
+        async def hook(ctx, order: str, customer: str):
+            await call(ctx, {"order": order, "customer": customer})
 
-    async def hook(ctx, order: str, customer: str):
-        await call(ctx, {"order": order, "customer": customer})
+        async def simple(ctx, order: str):
+            await call(ctx, {"order": order})
 
-    async def simple(ctx, order: str):
-        await call(ctx, {"order": order})
+        named = {each.__name__: each for each in (bill, customers, report, remind, hook)}
+        return named | {"bill-each": bill, "export": simple, "ping": simple}
 
-    functions = {"bill": bill, "bill-each": bill, "report": report, "remind": remind, "hook": hook}
+
+def declare(worker, jobs, functions):
+    """Declares jobs on a worker, and returns their declared functions by job."""
+    declared = {}
     for name, keys in jobs.items():
         options = dict(keys)
         if keys["handler"] == "bill-each":
-            options["parts"] = customers
-        worker.job(name, **options)(functions.get(keys["handler"], simple))
+            options["parts"] = functions["customers"]
+        declared[name] = worker.job(name, **options)(functions[keys["handler"]])
+    return declared
 
 
 def deploy(terminal, release, *, is_synced):
@@ -144,7 +150,7 @@ def deploy(terminal, release, *, is_synced):
         terminal.run(f"job apply -f - --prune --namespace {TEAM} --yes --force", documents)
         return
     worker = Worker(app="shop", queues=[QUEUE])
-    declare(worker, jobs, None)
+    declare(worker, jobs, release.functions(None))
     with (
         mock.patch.dict(sys.modules, {_MODULE: SimpleNamespace(worker=worker)}),
         mock.patch.object(sys, "path", list(sys.path)),  # A sync adds the current directory.

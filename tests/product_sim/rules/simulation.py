@@ -14,7 +14,7 @@ from dataclasses import replace
 from datetime import UTC, date, datetime, timedelta
 
 from tests.product_sim import site
-from tests.product_sim.rules import actions, races, releases, screens
+from tests.product_sim.rules import actions, releases, screens
 from tests.product_sim.rules.handlers import TeamWorker
 from tests.product_sim.rules.model import DAY, ROLLED_BACK_LIST, Model, State
 from tests.product_sim.rules.releases import CALENDAR, PING, QUEUE, REMIND, TEAM
@@ -51,10 +51,8 @@ LOWERED = (
 )
 
 
-def play(seed, *, rules=RULES, verbose=False):
-    """Returns the first play, or raises Violation. One seed in 16 is a history of `races.py`."""
-    if seed % 16 == 15:
-        return races.play(seed, verbose=verbose)
+def play_twice(seed, *, rules=RULES, verbose=False):
+    """Returns the first play, or raises Violation."""
     punctual = Play(seed, rules, verbose, is_late=False).play()
     late = Play(seed, rules, verbose, is_late=True).play()
     for name, work in punctual.model.work.items():
@@ -67,6 +65,7 @@ def play(seed, *, rules=RULES, verbose=False):
 
 class Play(simulation.Simulation):
     package = "tests.product_sim.rules"
+    worker_type = TeamWorker
 
     def __init__(self, seed, rules, verbose, *, is_late):
         super().__init__(seed, (), verbose)
@@ -350,8 +349,8 @@ class Play(simulation.Simulation):
 
     def _start_workers(self):
         self.note("the workers start")
-        TeamWorker(self, is_small=True)
-        TeamWorker(self, is_small=False)
+        self.worker_type(self, is_small=True)
+        self.worker_type(self, is_small=False)
         self.model.has_workers = True
 
     def _stop_workers(self):
@@ -374,7 +373,7 @@ class Play(simulation.Simulation):
         self.terminal = terminal.Terminal(self, TEAM, site.ROOT_TOKEN)
         self.client = self.terminal.client
         self.pass_time(20 * 60_000)
-        self.model = Model(self.release, self.now(), self.report)
+        self._create_models()
         self._schedules = set()
         self._move_time = self._removal_time = self.now()
         teams = [NamespacePolicy(team, [QUEUE]) for team in self.teams]
@@ -385,6 +384,9 @@ class Play(simulation.Simulation):
             self.set_holidays(frozenset())
         self.deploy(self.release)
         self.wait(24)
+
+    def _create_models(self):
+        self.model = Model(self.release, self.now(), self.report)
 
     def random_steps(self):
         for number in range(STEPS):

@@ -13,7 +13,7 @@ from tests.product_sim import actions, checks, definitions, simulation, site, sn
 from tests.product_sim.actions import backfills, jobs, notifications, runs, timers, updates
 from tests.product_sim.crowds import simulation as crowds
 from tests.product_sim.keys import simulation as keys
-from tests.product_sim.rules import simulation as rules
+from tests.product_sim.rules import seeds as rules
 from tests.product_sim.sharded import busy, cluster
 from tests.product_sim.swarm import actions as contention
 from tests.product_sim.swarm import (
