@@ -15,10 +15,10 @@ from django.utils.json import normalize_json
 
 from tocsin.context import Context
 from tocsin.django import _task_results
+from tocsin.django._task_job import TaskJob
 from tocsin.errors import Snooze
 from tocsin.worker._attempts._arguments import encoded_result
 from tocsin.worker._attempts._exception_groups import unwrapped
-lazy from tocsin.django._task_jobs import TaskJob
 lazy from tocsin.django._worker import project_worker
 
 

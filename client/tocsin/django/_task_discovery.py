@@ -21,7 +21,7 @@ from django.tasks import Task
 from django.urls import get_resolver
 
 from tocsin.django import _unloaded
-from tocsin.django.tasks import AnyTask
+from tocsin.django._task_types import AnyTask
 from tocsin.worker._declaring._copies import _globals
 
 _DECORATORS = frozenset({"django.tasks.task", "django.tasks.base.task"})

@@ -11,8 +11,7 @@ import re
 import sys
 import threading
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import Any, cast
+from typing import Any
 
 from django.tasks import DEFAULT_TASK_QUEUE_NAME, Task, task_backends
 from django.tasks.exceptions import InvalidTask
@@ -21,12 +20,11 @@ from tocsin._owner_labels import GENERATED_LABEL, TASK
 from tocsin._specs.origins import Site
 from tocsin.client._handlers import DEFAULT_QUEUE
 from tocsin.context import Context
-from tocsin.django import _task_discovery, tasks
+from tocsin.django import _task_discovery
 from tocsin.django._task_attempts import Attempt
+from tocsin.django._task_job import TaskJob
 from tocsin.django._task_parameters import TaskParameters
-from tocsin.django.tasks import AnyTask
-from tocsin.worker import JobFunction
-from tocsin.worker._declaring._declared import Triggering, as_handler
+from tocsin.django._task_types import AnyTask, OwnBackend, created
 lazy from tocsin.django._worker import project_worker
 
 _JOB_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
@@ -38,34 +36,8 @@ _parameters: dict[str, TaskParameters] = {}  # by path; the jobs of a task share
 _lock = threading.Lock()
 
 
-@dataclass(frozen=True, kw_only=True)
-class TaskJob:
-    """The job of one task on one queue.
-
-    Attributes:
-        task: It names that queue, and a Tocsin backend.
-        tag: Identifies the job in the ID of a result, which has no room for its name.
-    """
-
-    task: AnyTask
-    tag: str
-    function: JobFunction[..., Any]
-    parameters: TaskParameters
-
-    @property
-    def handler(self) -> Callable[..., Any]:
-        return as_handler(self.function)
-
-    @property
-    def triggering(self) -> Triggering:
-        return cast("Triggering", vars(self.function)["_tocsin_triggering"])
-
-    def result_id(self, run: str) -> str:
-        return f"{self.tag}-{run.rpartition('/')[2].removeprefix('manual-')}"
-
-
-def backends() -> list[tasks.Backend]:
-    return [each for each in task_backends.all() if isinstance(each, tasks.Backend)]
+def backends() -> list[OwnBackend]:
+    return [each for each in task_backends.all() if isinstance(each, OwnBackend)]
 
 
 def queues() -> list[str]:
@@ -77,7 +49,7 @@ def declare_all() -> None:
     """Includes the tasks of other backends, because `Task.using` can choose this one."""
     own = backends()
     _import_modules(tuple(name for each in own for name in each._skipped))
-    found = [*_task_discovery.loaded_tasks(), *tasks._created.values()]
+    found = [*_task_discovery.loaded_tasks(), *created.values()]
     for task in {each.module_path: _original(each) for each in found}.values():
         for backend in own:
             for queue in sorted(backend.queues or [task.queue_name]):
@@ -121,7 +93,7 @@ def job_of(task: AnyTask) -> TaskJob:
 def _original(task: AnyTask) -> AnyTask:
     """The task that a worker finds at this one's path, without the changes of `using`."""
     found = getattr(sys.modules.get(task.func.__module__), task.func.__qualname__, None)
-    return found if isinstance(found, Task) else tasks._created.get(task.module_path, task)
+    return found if isinstance(found, Task) else created.get(task.module_path, task)
 
 
 def _declare(task: AnyTask) -> TaskJob:

@@ -13,7 +13,7 @@ from inspect import Parameter
 from typing import Any
 
 from tocsin._signature import Parameters, signature_of
-from tocsin.django.tasks import AnyTask
+from tocsin.django._task_types import AnyTask
 
 
 class TaskParameters(Parameters):

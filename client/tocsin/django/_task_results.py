@@ -11,18 +11,12 @@ from typing import Any
 from django.conf import settings
 from django.tasks import TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
-from django.tasks.exceptions import TaskResultDoesNotExist
 from django.utils import timezone
 
 from tocsin import errors
-from tocsin.django._testing import is_test
-from tocsin.django.tasks import AnyResult, AnyTask
-from tocsin.errors import NotFound, ResultUnavailable
+from tocsin.django._task_types import AnyResult, AnyTask
+from tocsin.errors import ResultUnavailable
 from tocsin.types import Attempt, AttemptOutcome, Run, RunState
-from tocsin.v1 import job_pb2
-lazy from tocsin.django import _outbox, _recorder, _store
-lazy from tocsin.django._task_jobs import TaskJob
-lazy from tocsin.django._worker import project_worker
 
 _STATUS = {
     RunState.LEASED: TaskResultStatus.RUNNING,
@@ -45,38 +39,6 @@ class Result(TaskResult):  # type: ignore[misc, type-arg]  # The stubs lack `fro
         return value
 
 
-def read(job: TaskJob, request_id: str) -> Result:
-    """The outbox is read first, because a row is deleted only after its run was created."""
-    name = f"{job.triggering.declared_name}/manual-{request_id}"
-    result_id = job.result_id(name)
-    if unsent := _unsent(job, request_id):
-        request, create_time = unsent
-        payload = job_pb2.TriggerJobsRequest.Trigger.FromString(request).payload_override
-        return ready(job.task, result_id, json.loads(payload or b"{}"), create_time)
-    if _outbox.is_recording():
-        raise TaskResultDoesNotExist(result_id)
-    try:
-        run = project_worker()._client().get_run(name, with_archived=True)
-    except NotFound:
-        raise TaskResultDoesNotExist(result_id) from None
-    return _of_run(job.task, result_id, run)
-
-
-def _unsent(job: TaskJob, request_id: str) -> tuple[bytes, datetime | None] | None:
-    """The request of a trigger that has not reached the cluster, and the time of its call."""
-    name = job.triggering.declared_name
-    if is_test():  # A test may query only the databases that it names.
-        for call in _recorder.calls():
-            entry = call.ticket.entry
-            if (entry.job, entry.request_id) == (name, request_id) and not call.ticket.is_accepted:
-                return entry.request, call.time
-        return None
-    for alias in filter(_store.has_outbox, _store.aliases()):
-        if row := _store.rows(alias).filter(job=name, request_id=request_id).first():
-            return bytes(row.request), row.create_time
-    return None
-
-
 def ready(
     task: AnyTask, id: str, arguments: Mapping[str, Any], enqueued_at: datetime | None
 ) -> Result:
@@ -97,7 +59,7 @@ def ready(
     )
 
 
-def _of_run(task: AnyTask, id: str, run: Run) -> Result:
+def of_run(task: AnyTask, id: str, run: Run) -> Result:
     result = ready(task, id, json.loads(run.payload or b"{}"), run.create_time)
     update(result, status=_STATUS.get(run.state, result.status), finished_at=local(run.end_time))
     if attempts := [each for each in run.attempts if each.outcome not in _UNCOUNTED]:
