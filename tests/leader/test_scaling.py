@@ -160,7 +160,11 @@ async def test_finding_the_queues_of_many_jobs_yields():
     for queue in queues:
         node.state.links.count_queue(SlowName(queue), "a", 1)
     service = QueueService(
-        node.replica, Slices(node.replica.clock), workers=list, job_names=SortedNames
+        node.replica,
+        Slices(node.replica.clock),
+        workers=list,
+        job_names=SortedNames,
+        require_reconciled=None,
     )
     listing = asyncio.ensure_future(service._names(ScopeKind.QUEUE))
     await asyncio.sleep(0)
