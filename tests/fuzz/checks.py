@@ -30,6 +30,7 @@ class Checks:
         """Judges the jobs that an entry has touched, unless it has moved a part of them."""
         _check_withheld(state)
         _check_lines(state)
+        _check_handovers(state)
         successes.check_entry(state)
         is_released = 9 in (first_schema, state.schema)
         self._check_ends(state, is_released)
@@ -74,6 +75,14 @@ def _check_lines(state):
     for run in ordered:
         if run.lease and run.last_token == state.index:
             assert state.key_leases[key_of(run)].leased == 1, f"{run.name} shares its key"
+
+
+def _check_handovers(state):
+    """Only a follower in its upstream run's namespace has a copy, of the end that it follows."""
+    for run in filter(None, state.changed_runs.values()):
+        if (copy := run.origin.handover) is not None:
+            assert m.namespace_of(run.upstream) == m.namespace_of(run.job), f"{run.name} has a copy"
+            assert run.origin.upstream_end in (None, copy.end), f"{run.name} has another end's copy"
 
 
 def _unfinished(state, own):

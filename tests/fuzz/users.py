@@ -57,6 +57,7 @@ def edit(s):
             "keep_runs": (0, 1, 3),
         }
         changes = {name: s.pick(*values[name]) for name in s.some(values, 2)}
+        changes["rate"] = "5/1s" if s.state.index % 4 == 0 else ""
         s.apply(s.definition(s.key(), job.name, replace(job.spec, **changes)))
 
 
@@ -226,7 +227,19 @@ def _trigger(s, job):
         is_restored=s.state.schema >= schemas.MARKS_KEYS and s.chance(0.15),
         if_unknown=s.state.index % 2 == 0,
         ignores_pause=s.state.schema >= schemas.HOLDS_TRIGGERS and s.state.index % 4 == 0,
+        **_from_a_handler(s),
     )
+
+
+def _from_a_handler(s):
+    """Few work IDs exist, so runs often share one. These fields take no random numbers."""
+    if s.state.schema < schemas.HANDOVERS:
+        return {}
+    number = s.state.index + len(s.state.runs)
+    return {
+        "work_id": ("", "a" * 32, "b" * 32)[number % 3],
+        "priority": (None, 0, 9, None)[number % 4],
+    }
 
 
 def _params(s, spec):

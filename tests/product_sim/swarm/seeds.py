@@ -23,6 +23,7 @@ from tests.product_sim.swarm import (
     days,
     finishing,
     floods,
+    following,
     handlers,
     listed_parts,
     long,
@@ -92,7 +93,7 @@ def play(seed, *, verbose=False):
     One in 64, instead of a usual history of undone work, has sizes around the bounds of the list.
     One in 64 moves a daily job between hours and zones.
     One in 64 deploys during a pause, while runs have checkpoints.
-    One in 64 is a history of the five rules.
+    One in 64 is a history of the five rules. In one of 32, followers read their upstream runs.
     """
     if seed % 64 == 60:
         return rules.play(seed // 64, verbose=verbose)
@@ -135,6 +136,7 @@ def play(seed, *, verbose=False):
         kind = listed_parts.in_some_seeds(kind, seed)
     if not issubclass(kind, (Watched, Repaired, listed_parts.Listing)):
         kind = finishing.in_some_seeds(kind, seed)
+    kind = following.in_some_seeds(kind, seed)
     with ExitStack() as stack:
         if is_paced:
             # The checks allow no time for a slower pace.
