@@ -62,6 +62,14 @@ async def test_a_timer_that_was_due_before_the_next_was_set_still_runs(target):
     assert sorted(await target.written()) == ["fourth", "old", "second"]
 
 
+async def test_a_slow_call_does_not_turn_a_timer_into_a_trigger_for_now(target):
+    await overdue_timer(target)
+    await send_late(target.c, "second", asked=12.1, at=12)  # Its age lacks the time of the call.
+    await send_late(target.c, "third", asked=13, at=40)
+    await target.start("allow")
+    assert sorted(await target.written()) == ["old", "second", "third"]
+
+
 @pytest.mark.parametrize("minutes", [10.5, 12], ids=["running", "retrying"])
 @pytest.mark.parametrize(
     ("asked", "options", "expected"),
