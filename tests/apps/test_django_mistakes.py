@@ -74,9 +74,12 @@ def test_djangos_tests_trigger_only_in_the_test_cluster(run):
         django.setup()
         setup_test_environment()
         from shop.jobs import confirm, worker
+        from tocsin.django import triggered
 
+        confirm.trigger("a")
+        assert len(triggered(confirm)) == 1
         with pytest.raises(ImproperlyConfigured, match="a Django test"):
-            confirm.trigger("a")
+            confirm.get("a")
 
         async def main():
             async with Cluster.embedded() as cluster:
