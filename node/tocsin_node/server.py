@@ -125,6 +125,7 @@ class Server:
             cluster_id=config.cluster_id,
             schema=lambda: group.replica.state.schema,
             held=group.replica.hold_rejection,
+            is_behind=lambda: group.engine.applied_index < group.engine.leader_commit_index,
         )
         admins = self.root_admins
         self.guard = Guard(

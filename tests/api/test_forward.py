@@ -182,14 +182,14 @@ async def serving(answer: Answer, *interceptors: grpc.aio.ServerInterceptor) -> 
 
 @contextlib.asynccontextmanager
 async def edge(
-    standing: Stood, leader_address: str, answer: Answer | None = None
+    standing: Stood, leader_address: str, answer: Answer | None = None, **options: Any
 ) -> AsyncIterator[Stubs]:
     async def unexpected(request: Any, context: Any) -> Any:
         raise AssertionError("this node must not answer by itself")
 
     forwarder = Forwarder(standing)
     addresses = {"n1": "127.0.0.1:1", "n2": leader_address}
-    router = Router(standing, addresses, forwarder.forward)
+    router = Router(standing, addresses, forwarder.forward, **options)
     replica = Replica(config(Path("unused")), ClusterClock(HostClock()))
     own = RoutingInterceptor(router, Guard(replica, standing, router, None))
     async with serving(answer or unexpected, own) as address:
@@ -223,6 +223,16 @@ async def test_a_leader_that_does_not_serve_yet_says_so() -> None:
         refused = await refusal(stubs.jobs.GetJob(job_pb2.GetJobRequest(name="a")))
     assert (refused.code, refused.reason) == (grpc.StatusCode.UNAVAILABLE, "LEADER_NOT_READY")
     assert refused.retry_ms
+
+
+@pytest.mark.parametrize(("is_behind", "reason"), [(True, "NO_LEADER"), (False, "SCHEMA_TOO_OLD")])
+async def test_only_a_node_that_has_caught_up_knows_that_a_field_is_too_new(is_behind, reason):
+    options = {"schema": lambda: 13, "is_behind": lambda: is_behind}
+    async with edge(Stood(), free_address(), **options) as stubs:
+        request = job_pb2.TriggerJobRequest(name="a", request_id="r-1", priority=9)
+        refused = await refusal(stubs.jobs.TriggerJob(request))
+    assert refused.reason == reason
+    assert bool(refused.retry_ms) == is_behind
 
 
 async def test_a_node_never_forwards_to_itself() -> None:

@@ -102,6 +102,10 @@ class EmbeddedEngine:
         return len(self._log.entries)
 
     @property
+    def leader_commit_index(self) -> int:
+        return self.commit_index
+
+    @property
     def applied_index(self) -> int:
         return self.replica.state.log_index
 

@@ -19,6 +19,7 @@ from typing import Any, Protocol
 
 from google.protobuf.message import Message
 
+from tocsin._newer_fields import newest_field
 from tocsin_node.admission import RequestError, shown
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.raft.errors import NotLeader
@@ -72,6 +73,7 @@ class Router:
         cluster_id: this node's cluster; calls meant for another cluster are rejected.
         schema: the cluster's schema, as this node knows it.
         held: explains that a schema is unavailable because of a hold.
+        is_behind: whether this node has yet to apply entries that the leader has committed.
     """
 
     def __init__(
@@ -83,7 +85,9 @@ class Router:
         cluster_id: str = "",
         schema: Callable[[], int] = lambda: SCHEMA,
         held: newer_fields.HoldRejection = lambda schema: None,
+        is_behind: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._is_behind = is_behind
         self._schema = schema
         self._held = held
         self._leadership = leadership
@@ -133,6 +137,14 @@ class Router:
             )
         if context.forwarded:
             raise NotLeader(leader_id, self._leadership.term)
+        if self._is_behind() and newest_field(request, self._schema()) is not None:
+            # One of those entries may raise the schema, so a refusal must not be final.
+            raise RequestError(
+                "NO_LEADER",
+                f"node {self._leadership.node_id} is catching up with leader {leader_id}; "
+                "nothing was sent",
+                detail={"term": str(self._leadership.term)},
+            )
         newer_fields.refuse(request, self._schema(), self._held)
         try:
             return await self._forward(self._addresses[leader_id], method, request, context)
