@@ -127,7 +127,7 @@ def to_key(key: object) -> str:
 
     An integer, such as a primary key, stands for its digits.
     """
-    if isinstance(key, Integral) and not isinstance(key, bool):
+    if not isinstance(key, bool) and isinstance(key, Integral):
         key = str(int(key))
     if not isinstance(key, str):
         kind = type(key).__name__
@@ -139,6 +139,13 @@ def to_key(key: object) -> str:
     except UnicodeError:
         raise ValueError("key: the value is not Unicode text") from None
     return key
+
+
+def to_keys(keys: object) -> list[str]:
+    """Checks one key or several."""
+    if isinstance(keys, Iterable) and not isinstance(keys, str | bytes):
+        return list(map(to_key, keys))
+    return [to_key(keys)]
 
 
 def to_priority(priority: object) -> int:

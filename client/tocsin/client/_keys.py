@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from tocsin import _convert
-from tocsin._convert.params import to_key
+from tocsin._convert.params import to_key, to_keys
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import ServiceCalls
 from tocsin.client._names import to_name
@@ -56,10 +56,9 @@ class KeyCalls(ServiceCalls):
             >>> client.cancel_by_key("report", "order-7"), client.cancel_by_key("report", "order-7")
             (1, 0)
         """
-        is_many = isinstance(keys, Iterable) and not isinstance(keys, str | bytes)
         request = job_pb2.CancelByKeyRequest(
             name=to_name(job),
-            keys=list(map(to_key, keys)) if is_many else [to_key(keys)],
+            keys=to_keys(keys),
             reason=reason,
             request_id=request_id_or_new(request_id),
         )

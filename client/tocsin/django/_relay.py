@@ -136,5 +136,5 @@ def _declared_namespace(job: Job) -> str:
 
 def _queue(worker: ProjectWorker, used: Collection[str]) -> str:
     """A queue that has workers, and that the namespace may use. Empty means the implied one."""
-    preferred = "", worker._job_defaults.get("queue"), *worker.queues
+    preferred = "", worker._job_defaults.get("queue") or "", *worker.queues
     return next((each for each in preferred if each in used), min(used))

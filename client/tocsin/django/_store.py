@@ -161,7 +161,8 @@ class Store:
         found = self._rows().filter(id__in=ids).values("id", "create_time", *COLUMNS, now=Now())
         entries = {}
         for row in found:
-            values = {name: row[name] for name in COLUMNS} | {"request": bytes(row["request"])}
+            values = {name: row[name] for name in COLUMNS}
+            values["request"] = bytes(values["request"])
             age = row["now"] - row["create_time"]
             entries[row["id"]] = Entry(**values, age=age.total_seconds())
         return entries

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any, cast
 
-from tocsin._convert.params import KEYS_MAX, to_key
+from tocsin._convert.params import KEYS_MAX, to_keys
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._triggered import batches
 from tocsin.client._work_ids import Derivation
@@ -116,8 +116,7 @@ def of_request(
 
 def checked_keys(keys: str | int | Iterable[str | int], reason: str) -> list[str]:
     """The keys of a cancellation. Raises TypeError or ValueError if no cluster accepts it."""
-    is_many = isinstance(keys, Iterable) and not isinstance(keys, str | bytes)
-    checked = list(map(to_key, keys)) if is_many else [to_key(keys)]
+    checked = to_keys(keys)
     if len(checked) > KEYS_MAX:
         raise ValueError(f"keys: got {len(checked):,}, allowed: at most {KEYS_MAX:,}")
     if len(reason) > REASON_CHARS_MAX or not str.isprintable(reason):

@@ -169,7 +169,7 @@ class Sender:
                 for id in ready - entries.keys():  # Another sender has deleted it.
                     del left[id]
                 for id, answer in self._send(sorted(ready & entries.keys()), entries):
-                    if is_accepted(answer):
+                    if not isinstance(answer, ApiError) or is_accepted(answer):
                         accepted.append(left.pop(id).id)
                     elif is_outage(answer):
                         outage = answer
