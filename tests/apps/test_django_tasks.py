@@ -207,6 +207,7 @@ def test_a_moved_task_is_no_rename_and_loses_no_work(site, client):
 
 
 def test_a_sync_checks_waiting_runs_against_new_parameters(site, client):
+    site.set('TOCSIN["job_defaults"] = {"max_attempts": 1}')
     define(site, "shop/tasks.py", "send", "to")
     site.manage("tocsin_sync")
     site.run("from shop.tasks import send; send.enqueue(to='waiting')")
@@ -222,6 +223,7 @@ def test_a_sync_checks_waiting_runs_against_new_parameters(site, client):
 
     define(site, "shop/tasks.py", "send", "to, address=None")
     site.manage("tocsin_sync")
+    client.repair_undone("default/shop.tasks.send")
     with working(site):
         until(lambda: calls(site) == ["send waiting None"])
 

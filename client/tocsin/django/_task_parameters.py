@@ -2,8 +2,8 @@
 
 A task's job takes `args` and `kwargs`, so that the function is called exactly as `enqueue` was, and
 without conversions. Those two fit any run. Checking them against the function as well gives a task
-what a declared job has: a sync refuses code that cannot take the waiting runs, and a run that a
-worker cannot take is held instead of using up its attempts.
+what a declared job has: a sync refuses code that cannot take the waiting runs, and during a
+deploy, an old worker's refusal of new arguments uses no attempt.
 """
 
 import inspect
