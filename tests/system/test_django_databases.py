@@ -1,6 +1,5 @@
 """Django's outbox before its migration, and with replicas, SQLite, namespaces and shards."""
 
-import asyncio
 import contextlib
 import shutil
 import sqlite3
@@ -139,11 +138,7 @@ async def test_each_namespace_has_its_own_relay_and_shard(tmp_path):
     with running_site(tmp_path, {"default": sqlite(tmp_path)}) as site:
         with (tmp_path / "shop/jobs.py").open("a") as jobs:
             jobs.write(BOOKS)
-        shards = ShardedCluster(site.scratch)
-        async with shards.client() as admin:
-            shard = await shards.add_shard(admin)
-            await asyncio.to_thread(site.tocsin, "access", "onboard", "books", "--dir", tmp_path)
-            await admin.move_namespaces(["books"], to=shard)
+        site.tocsin("access", "onboard", "books", "--dir", tmp_path)
         roles = {
             "both": ("editor:shop", "editor:books"),
             "workers": ("worker:shop", "worker:books"),
@@ -161,6 +156,12 @@ async def test_each_namespace_has_its_own_relay_and_shard(tmp_path):
         site.credential = "both"
         site.manage("migrate")
         site.manage("tocsin_sync")
+        # The shard comes last, because a namespace without jobs could be placed on it too.
+        shards = ShardedCluster(site.scratch)
+        async with shards.client() as admin:
+            shard = await shards.add_shard(admin)
+            move = await admin.move_namespaces(["books"], to=shard)
+            await admin.wait_for_move(move)
         site.start_worker(credential="workers")
 
         site.admin.pause_job("books/shop-outbox")
