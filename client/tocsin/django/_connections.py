@@ -6,7 +6,6 @@ Django leaves the connections of a thread that has ended to the garbage collecto
 are closed at once, also for the threads that a handler starts.
 """
 
-import asyncio
 import contextlib
 import functools
 import os
@@ -23,6 +22,7 @@ from django.core.cache import close_caches
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
+from tocsin._event_loop import in_event_loop
 from tocsin.context import Context
 from tocsin.worker._attempts import _process
 
@@ -76,14 +76,6 @@ def after_attempt(context: Context, error: BaseException | None) -> Awaitable[No
         return _close_orm_thread()
     _release(keep=error is None)  # the worker does not reuse the thread of a failed attempt
     return None
-
-
-def in_event_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
 
 
 async def _open_orm_thread() -> None:

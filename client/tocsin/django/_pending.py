@@ -17,10 +17,10 @@ from asgiref.sync import sync_to_async
 from django import db
 from django.db.transaction import TransactionManagementError
 
+from tocsin._event_loop import in_event_loop
 from tocsin.client._calling_run import is_in_handler
 from tocsin.client._triggered import TriggeredRun
 from tocsin.django import _outbox, _store, _tickets
-from tocsin.django._connections import in_event_loop
 from tocsin.django._testing import refuse_project_cluster
 from tocsin.django._tickets import Ticket
 from tocsin.django._worker import project_worker

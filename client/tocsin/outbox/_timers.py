@@ -17,6 +17,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 
+from tocsin._event_loop import in_event_loop
 from tocsin.client import Client
 from tocsin.context import Context
 from tocsin.errors import Snooze
@@ -49,7 +50,7 @@ def check_timer(
     if not ctx.key:
         return None
     steps = _steps(ctx, client, stores)
-    if _is_on_event_loop():
+    if in_event_loop():
         return _wait_async(ctx, steps)
     for step in steps:
         with _snoozing(ctx, step):
@@ -141,11 +142,3 @@ def _patience_s(ctx: Context) -> float:
 @functools.cache
 def _threads() -> ThreadPoolExecutor:
     return ThreadPoolExecutor(THREADS, thread_name_prefix="tocsin-timers")
-
-
-def _is_on_event_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
