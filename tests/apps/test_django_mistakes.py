@@ -265,7 +265,7 @@ def test_cancel_on_commit_follows_the_transaction_and_keeps_its_place(run):
                 with transaction.atomic():
                     cancel_on_commit(job, "c")
                     transaction.set_rollback(True)
-                for keys in 7, "", ["c"] * 1_001:
+                for keys in 7.5, "", ["c"] * 1_001:
                     with pytest.raises((TypeError, ValueError)):
                         cancel_on_commit(job, keys)
                 with pytest.raises(TypeError):
