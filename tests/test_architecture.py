@@ -185,7 +185,7 @@ def test_no_file_names_this_machine_or_a_registry() -> None:
 def test_locks_pin_every_package_exactly() -> None:
     locks = [ROOT / "requirements.lock", *sorted((ROOT / "proto").glob("*.lock"))]
     locks.append(ROOT / "tests/celery/requirements.lock")
-    assert len(locks) == 6
+    assert len(locks) == 7
     for lock in locks:
         pins = [line for line in lock.read_text().splitlines() if not line.startswith("#")]
         assert pins
