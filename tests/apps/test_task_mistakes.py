@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tocsin import Context, RunState, Worker
-from tocsin.errors import InvalidArgument, RetryLater
-from tocsin.testing import Cluster
+from tocsin.errors import InvalidArgument, RetryLater, SyncError
+from tocsin.testing import Cluster, run_handler
 
 
 @pytest.fixture
@@ -109,6 +109,49 @@ def test_an_option_of_apply_async_names_its_equivalent(worker, option, advice):
 
     with pytest.raises(TypeError, match=f"{option} is not an option of a trigger; .*{advice}"):
         welcome.using(**{option: 1})
+    with pytest.raises(TypeError, match=f"{option} is not an option of a trigger; .*{advice}"):
+        welcome.trigger(7, **{option: 1})
+
+
+def test_a_function_may_have_an_argument_with_the_name_of_a_celery_option(worker):
+    @worker.job
+    def share(link: str): ...
+
+    assert share.payload(link="/7") == b'{"link": "/7"}'
+    share.prepare(link="/7")
+
+
+async def test_a_follower_that_takes_the_result_as_an_argument_is_sent_to_upstream(cluster, worker):
+    @worker.job
+    def scan(image: int): ...
+
+    @worker.job(after=[scan])
+    def convert(path: str): ...
+
+    with pytest.raises(SyncError, match=r"'path'; .*take ctx and read ctx.upstream.result"):
+        await worker.sync_async(cluster.client)
+
+
+@pytest.mark.parametrize(
+    ("option", "advice"),
+    [
+        ("acks_late", "is always retried"),
+        ("reject_on_worker_lost", "is always retried"),
+        ("ignore_result", "return None"),
+        ("retry_kwargs", "max_attempts"),
+    ],
+)
+def test_a_common_option_of_a_celery_task_names_its_equivalent(worker, option, advice):
+    with pytest.raises(ValueError, match=f"{option}: not an option; .*{advice}"):
+
+        @worker.job(**{option: True})
+        def welcome(user_id: int): ...
+
+
+@pytest.mark.parametrize(("name", "advice"), [("retry", "RetryLater"), ("request", "ctx.attempt")])
+def test_an_attribute_of_a_bound_task_names_its_equivalent(name, advice):
+    with pytest.raises(AttributeError, match=advice):
+        run_handler(lambda ctx: getattr(ctx, name))
 
 
 @pytest.mark.parametrize("method", ["s", "si", "signature"])

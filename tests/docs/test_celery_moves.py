@@ -41,6 +41,28 @@ async def test_the_chain_publishes_each_pass(cluster):
     assert published == ["/thumbs/7.png"] * 2
 
 
+def test_a_step_is_tested_alone():
+    published = []
+    names = {"__name__": __name__, "worker": Worker(app="shop"), "Context": Context}
+    names["publish"] = published.append
+    for part in "def thumbnail", "UpstreamRun(":
+        exec(block("guide/celery.md", part), names)  # noqa: S102 - the manual's own code
+    assert published == ["/thumbs/7.png"]
+
+
+async def test_a_group_mails_each_address(cluster):
+    addresses, sent = ["ann@example.com", "bob@example.com"], []
+    app = await deployed(
+        cluster,
+        "def campaign",
+        audience=lambda campaign_id: addresses,
+        send_mail=lambda address, key: sent.append(address),
+    )
+    exec(block("guide/celery.md", "mail.trigger_many"), app)  # noqa: S102 - the manual's own code
+    await cluster.advance("1m")
+    assert sorted(sent) == addresses
+
+
 async def test_the_chord_totals_each_book(cluster):
     totals = []
     app = await deployed(

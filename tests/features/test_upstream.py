@@ -186,6 +186,44 @@ async def test_a_failure_or_a_result_that_is_too_large_raises(shop):
     assert "its result is missing" in too_large
 
 
+@pytest.mark.parametrize("result", ["x" * 20_000, object()], ids=["large", "not JSON"])
+async def test_the_advice_for_a_result_that_was_never_stored_finishes_the_chain(shop, result):
+    @shop.job
+    def scan(image: int):
+        return result if shop.is_broken else f"/scans/{image}"
+
+    @shop.job(after=[scan], max_attempts=1)
+    def publish(ctx):
+        shop.seen.append(ctx.upstream.result)
+
+    await shop.start()
+    await scan.trigger_async(7)
+    await shop.advance("1m")
+    await shop.repair()
+    assert (shop.seen, await shop.listed()) == ([], ["default/publish"])
+    assert "no repair restores it" in shop.refusals()[-1]
+    assert "dismiss the follower and start the upstream job again" in shop.refusals()[-1]
+
+    await shop.client.dismiss("default/publish")
+    await scan.trigger_async(7)
+    await shop.advance("1m")
+    assert (shop.seen, await shop.listed()) == (["/scans/7"], [])
+
+
+async def test_a_follower_that_is_triggered_names_the_job_to_trigger_instead(shop):
+    @shop.job
+    def scan(image: int): ...
+
+    @shop.job(after=[scan], max_attempts=1)
+    def publish(ctx):
+        return ctx.upstream.result
+
+    await shop.start()
+    await publish.trigger_async()
+    await shop.advance("1m")
+    assert "dismiss this run, and start default/scan instead" in shop.refusals()[0]
+
+
 async def test_a_run_that_after_did_not_start_has_no_upstream(shop):
     @shop.job(cron="0 1 1 * *")
     def load():
@@ -199,6 +237,7 @@ async def test_a_run_that_after_did_not_start_has_no_upstream(shop):
     await shop.advance("2h")
     assert shop.seen == []
     assert "has no upstream run" in shop.refusals()[0]
+    assert "its job has no `after`" in shop.refusals()[0]
 
 
 async def test_a_blocking_read_in_an_async_handler_fails_at_once(shop):

@@ -46,5 +46,15 @@ def outcome(
     if state is not RunState.SUCCEEDED:
         found.error.kind, found.error.message = error
     elif details and not result:
-        found.result_error = run_pb2.AttemptDetails.FromString(details).result_error
+        found.result_error = _never_stored(run_pb2.AttemptDetails.FromString(details).result_error)
     return found
+
+
+def _never_stored(reason: str) -> str:
+    """A repair repeats no success, so fixing the upstream job does not help this follower."""
+    if not reason:
+        return ""
+    return (
+        f"no repair restores it ({reason}); let the follower work without it and repair that, "
+        "or dismiss the follower and start the upstream job again, which repeats its work"
+    )
