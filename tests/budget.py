@@ -25,7 +25,6 @@ FAULTS_ON_REAL_PROCESSES = (
     "cluster/test_snapshots.py",
     "cluster/test_survival.py",
     "promises/",
-    "system/test_shard_scenarios.py::test_a_cluster_grows_and_moves_every_namespace_under_leader_kills",
     "system/test_small_volume.py::test_a_node_that_has_run_out_starts_again",
 )
 UPGRADE = (
@@ -34,9 +33,8 @@ UPGRADE = (
     "release/test_newer_fields.py",
     "release/test_rolling_upgrade.py::test_a_released_cluster_is_upgraded_node_by_node_under_load",
     "release/test_rolling_upgrade.py::test_only_a_backup_from_before_the_upgrade_leads_back",
-    "release/test_same_state.py::test_combined_features_apply_as_in_the_release",
+    "release/test_same_state.py::test_combined_features_apply_as_in_the_newest_release",
     "release/test_same_state.py::test_every_entry_applies_as_in_the_release",
-    "release/test_same_state.py::test_more_logs_apply_as_in_the_newest_release",
     "release/test_stopped_upgrade.py::test_killed_nodes_start_on_the_current_code_and_lose_nothing",
     "release/test_stored_data.py",
 )

@@ -76,19 +76,13 @@ def test_every_entry_applies_as_in_the_release(seed, release, released, tmp_path
     assert_same(released, path)
 
 
-@pytest.mark.parametrize("release", WRITERS, ids=str)
-@pytest.mark.parametrize("first_seed", FIRST_SEEDS[:2])
-def test_combined_features_apply_as_in_the_release(first_seed, release, released, tmp_path):
-    assert_same_histories(first_seed, release, released, tmp_path)
-
-
 @pytest.mark.parametrize("release", [NEWEST], ids=str)
-@pytest.mark.parametrize("first_seed", FIRST_SEEDS[2:])
-def test_more_logs_apply_as_in_the_newest_release(first_seed, release, released, tmp_path):
+@pytest.mark.parametrize("first_seed", FIRST_SEEDS)
+def test_combined_features_apply_as_in_the_newest_release(first_seed, release, released, tmp_path):
     assert_same_histories(first_seed, release, released, tmp_path)
 
 
 @pytest.mark.parametrize("release", OLDER, ids=str)
-@pytest.mark.parametrize("first_seed", FIRST_SEEDS[2:])
-def test_more_logs_apply_as_in_an_older_release(first_seed, release, released, tmp_path):
+@pytest.mark.parametrize("first_seed", FIRST_SEEDS)
+def test_combined_features_apply_as_in_an_older_release(first_seed, release, released, tmp_path):
     assert_same_histories(first_seed, release, released, tmp_path)
