@@ -204,7 +204,7 @@ def run_handler(
     propagates.
 
     Args:
-        function: The handler, or a function that is declared with `Worker.job`.
+        function: The handler, a function that is declared with `Worker.job`, or a Django task.
         attempt, fencing_token, checkpoint, event, nominal_time, run: Values for the context.
         as_part: Calls it as this part: a name, or a `Part(name="eu", index=0, count=2)`. Required
             if the handler has a `parts` function.
@@ -242,7 +242,10 @@ def run_handler(
     if definition := job_below(function):
         warnings.warn(definition.warning(), RuntimeWarning, stacklevel=2)
         function = definition.returned
-    handler, given = as_handler(function), {**(arguments or {}), **more_arguments}
+    given = {**(arguments or {}), **more_arguments}
+    if job_call := getattr(function, "_tocsin_job_call", None):  # It is one of Django's tasks.
+        function, given = job_call(given)
+    handler = as_handler(function)
     params = {}
     if handler is not function:
         given = job_arguments(function, given)

@@ -94,7 +94,19 @@ def {name}({parameters}):
 
 
 def test_the_backend_keeps_djangos_contract(site):
-    assert "Ran 15 tests" in site.manage("test", "cases.backend")
+    assert "Ran 18 tests" in site.manage("test", "cases.backend")
+
+
+def test_a_mistyped_option_names_the_right_one(site):
+    site.set('TASKS["default"]["OPTIONS"] = {"SKIP_MODULES": []}')
+    refused = site.python("-c", "import django; django.setup(); import shop.tasks", code=1)
+    assert "its only option is SKIPPED_MODULES" in refused
+
+
+def test_a_sync_says_that_there_is_no_outbox_without_the_app(site):
+    site.set('INSTALLED_APPS.remove("tocsin.django")')
+    _, warnings = json.loads(site.run(SYNC))
+    assert any("add tocsin.django to INSTALLED_APPS" in each for each in warnings)
 
 
 def test_a_sync_finds_every_task_and_imports_nothing_else(site):

@@ -205,7 +205,9 @@ def test_a_namespace_given_to_job_pause_and_resume(team):
 
 def test_a_queue_that_is_not_granted(team):
     refused = team.deploy(queue="reports", code=6)
-    team.deploy(queue=re.search(r"queue: (\S+) in a job file", refused)[1], fixed_delay="1h")
+    granted = re.search(r"queue: (\S+) in a job file", refused)[1]
+    assert f'TOCSIN["queue"] = "{granted}" in Django' in refused
+    team.deploy(queue=granted, fixed_delay="1h")
     team.runs()
     team.follow(refused, "access grant")
     team.deploy(queue="reports")

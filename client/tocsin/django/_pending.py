@@ -78,12 +78,22 @@ def _answered(ticket: Ticket, has_own_id: bool) -> TriggeredRun:
     return TriggeredRun._read(run, project_worker()._client())
 
 
+def _how_to_commit() -> str:
+    is_atomic = any(each.in_atomic_block for each in db.connections.all(initialized_only=True))
+    if is_atomic and _outbox.open_transaction() is None:  # Only a `TestCase`'s blocks are open.
+        return "a TestCase never commits, so use a TransactionTestCase and a tocsin.testing.Cluster"
+    return (
+        "use its result after the atomic block, or mark the view with "
+        "@transaction.non_atomic_requests"
+    )
+
+
 def _await_acceptance(ticket: Ticket, timeout: float | None) -> None:
     """Returns once the cluster has the entry. If another process sent it, there is no answer."""
     if not ticket.is_committed:
         raise TransactionManagementError(
-            f"the call to {ticket.entry.job} has no outcome until its transaction commits; use its "
-            "result after the atomic block, or mark the view with @transaction.non_atomic_requests"
+            f"the call to {ticket.entry.job} has no outcome until its transaction commits; "
+            + _how_to_commit()
         )
     if ticket.is_accepted:
         return

@@ -8,6 +8,7 @@ deploy, an old worker's refusal of new arguments uses no attempt.
 
 import inspect
 from annotationlib import Format
+from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from inspect import Parameter
 from typing import Any
@@ -43,6 +44,19 @@ class TaskParameters(Parameters):
         if self._task.takes_context:
             named.pop("context", None)
         return named
+
+    def of_job(self, named: Mapping[str, Any]) -> dict[str, Any]:
+        """The inverse of `by_name`. Raises TypeError if the task's function does not take them."""
+        own = list(signature_of(self._task.func).parameters.values())[len(self._context) :]
+        if named.keys() <= {each.name for each in own}:
+            bound = inspect.BoundArguments(inspect.Signature(own), OrderedDict(named))
+            arguments: dict[str, Any] = {"args": bound.args, "kwargs": bound.kwargs}
+        elif named.keys() == {"args", "kwargs"}:  # A decorator changes them.
+            arguments = dict(named)
+        else:
+            arguments = {"args": [], "kwargs": named}
+        self.bind(arguments)
+        return arguments
 
     def _bound(self, signature: inspect.Signature, arguments: Mapping[str, Any]) -> dict[str, Any]:
         args, kwargs = arguments.get("args") or [], arguments.get("kwargs") or {}

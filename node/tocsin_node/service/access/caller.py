@@ -209,7 +209,10 @@ def _ungranted(
         advice = f"did you mean {meant[0]}? Choose a granted queue"
     elif granted:
         usual = namespace if namespace in granted else granted[0]
-        elsewhere = f'queue: {usual} in a job file, or Worker(queue="{usual}") in code'
+        elsewhere = (
+            f'queue: {usual} in a job file, Worker(queue="{usual}") in code, '
+            f'or TOCSIN["queue"] = "{usual}" in Django'
+        )
         advice += f" with --queue {usual} ({elsewhere})"
     if is_reserved:
         advice += ", because this one is reserved for a subscription to all namespaces"

@@ -7,17 +7,19 @@ from datetime import timedelta
 import django
 from asgiref.sync import sync_to_async
 from django.db import transaction
+from django.db.transaction import TransactionManagementError
 from django.tasks import TaskResultStatus, default_task_backend, signals, task
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
 from django.test import TestCase, TransactionTestCase, override_settings
 from django.utils import timezone
 from pytest import raises  # noqa: PT013
 from shop import tasks
+from shop.jobs import confirm
 from shop.tasks import calls
 
 from tocsin.django import triggered, worker
 from tocsin.errors import NotFound, Permanent, ResultUnavailable
-from tocsin.testing import Cluster
+from tocsin.testing import Cluster, run_handler
 
 
 @contextlib.asynccontextmanager
@@ -240,3 +242,29 @@ class WithoutCluster(TestCase):
         assert result.status == TaskResultStatus.READY
         with raises(TaskResultDoesNotExist):
             undone.refresh()
+
+    def test_a_recorded_task_runs_as_on_a_worker(self):
+        def run(own_task, /, *args, **kwargs):
+            own_task.enqueue(*args, **kwargs)
+            return run_handler(own_task, arguments=triggered(own_task)[-1].arguments).result
+
+        assert run(tasks.flaky, 0) == 1
+        assert run(tasks.echo, 1, 2, to="ann") == [[1, 2], {"to": "ann"}]
+        assert run(tasks.greet, "ann", ctx="hi") == "shop ann hi"
+        assert run_handler(tasks.echo, to="ann").result == [[], {"to": "ann"}]
+        assert run_handler(tasks.flaky, attempt=2, failures=1).result == 2
+        with raises(tasks.Declined):
+            run_handler(tasks.flaky, failures=1)
+        with raises(TypeError, match="missing a required argument: 'failures'"):
+            run_handler(tasks.flaky, failure=1)
+
+    async def test_an_async_task_runs_as_on_a_worker(self):
+        assert (await run_handler(tasks.awaited, value=2)).result == 0.5
+
+    def test_a_wait_after_the_atomic_block_says_that_a_test_case_never_commits(self):
+        with transaction.atomic():
+            run = confirm.trigger(1)
+            with raises(TransactionManagementError, match="after the atomic block"):
+                run.wait()
+        with raises(TransactionManagementError, match="use a TransactionTestCase"):
+            run.wait()
