@@ -3,6 +3,8 @@
 import shutil
 from pathlib import Path
 
+import django
+
 from tests.apps.django_project import site  # noqa: F401
 from tests.docs.pages import block, blocks
 from tocsin import Client
@@ -59,7 +61,8 @@ def test_no_client_reaches_the_projects_cluster(site, tmp_path):
             site.set(f"TOCSIN['endpoints'] = {str(scratch.config)!r}")
             site.write("shop/apps.py", CONNECTS_AT_START)
 
-            assert "Ran 4 tests" in site.manage("test", "cases.guard", "--parallel=2")
+            processes = 2 if django.VERSION >= (6, 0) else 1  # Older runners lack `forkserver`.
+            assert "Ran 4 tests" in site.manage("test", "cases.guard", f"--parallel={processes}")
             assert "4 passed" in site.python(*PYTEST, "cases/guard.py")
 
             assert [job.name for job in client.list_jobs()] == ["default/confirm"]
