@@ -1,6 +1,8 @@
 """A link does not take the lag of its own process for a node's silence."""
 
 import asyncio
+import gc
+import weakref
 
 import pytest
 
@@ -48,3 +50,19 @@ async def test_a_process_that_always_lags_still_notices_silence(monkeypatch):
     with pytest.raises(TimeoutError):
         await clock.wait(20)
     assert clock.suspected_after is not None
+
+
+async def test_a_response_is_freed_without_the_garbage_collector():
+    """The collector counts objects, so it would let hundreds of large responses gather."""
+
+    async def call():
+        async with Link("n1", "address", None, lambda link: None).waiting(limited=True):
+            return set()
+
+    gc.disable()
+    try:
+        response = weakref.ref(await asyncio.create_task(call()))
+        await asyncio.sleep(0)
+        assert response() is None
+    finally:
+        gc.enable()

@@ -108,39 +108,12 @@ class Link:
         if self.on_silence is None:
             yield
             return
-        loop = asyncio.get_running_loop()
-        timer: asyncio.TimerHandle
-        extensions = 0
-
-        def is_own_lag() -> bool:
-            nonlocal extensions
-            is_late = loop.time() - timer.when() > OWN_LAG
-            extensions += is_late
-            return is_late and extensions <= EXTENSIONS_MAX
-
-        def suspect() -> None:
-            nonlocal timer
-            if is_own_lag():
-                timer = loop.call_later(SUSPECT_AFTER, suspect)
-                return
-            self._suspect(wait)
-            if limited:
-                timer = loop.call_later(retry.TRY_TIMEOUT - SUSPECT_AFTER, give_up)
-
-        def give_up() -> None:
-            nonlocal timer
-            if self.is_live_leader() or is_own_lag():
-                timer = loop.call_later(SUSPECT_AFTER, give_up)
-            elif wait in self._waits:
-                self._waits.remove(wait)
-                wait.reschedule(0)
-
         async with Wait(self) as wait:
-            timer = loop.call_later(expected_in + SUSPECT_AFTER, suspect)
+            alarm = _Alarm(self, wait, expected_in, limited=limited)
             try:
                 yield
             finally:
-                timer.cancel()
+                alarm.cancel()
 
     def suspect(self) -> None:
         """Treats every present wait as overdue."""
@@ -164,6 +137,47 @@ class Link:
 
     def _state(self) -> grpc.ChannelConnectivity:
         return self.stubs.channel.get_state(try_to_connect=True)
+
+
+class _Alarm:
+    """The timer of one wait. It first makes the wait overdue, and then ends a `limited` one.
+
+    Once it is cancelled, it is in no reference cycle. A cycle would keep the waiting task, and the
+    response that the task returns, until a garbage collection.
+    """
+
+    def __init__(
+        self, link: Link, wait: asyncio.Timeout, expected_in: float, *, limited: bool
+    ) -> None:
+        self._link = link
+        self._wait = wait
+        self._is_limited = limited
+        self._extensions = 0
+        self._loop = asyncio.get_running_loop()
+        self._timer = self._loop.call_later(expected_in + SUSPECT_AFTER, self._suspect)
+
+    def cancel(self) -> None:
+        self._timer.cancel()
+
+    def _is_own_lag(self) -> bool:
+        is_late = self._loop.time() - self._timer.when() > OWN_LAG
+        self._extensions += is_late
+        return is_late and self._extensions <= EXTENSIONS_MAX
+
+    def _suspect(self) -> None:
+        if self._is_own_lag():
+            self._timer = self._loop.call_later(SUSPECT_AFTER, self._suspect)
+            return
+        self._link._suspect(self._wait)
+        if self._is_limited:
+            self._timer = self._loop.call_later(retry.TRY_TIMEOUT - SUSPECT_AFTER, self._give_up)
+
+    def _give_up(self) -> None:
+        if self._link.is_live_leader() or self._is_own_lag():
+            self._timer = self._loop.call_later(SUSPECT_AFTER, self._give_up)
+        elif self._wait in self._link._waits:
+            self._link._waits.remove(self._wait)
+            self._wait.reschedule(0)
 
 
 def cancel_count() -> int:
