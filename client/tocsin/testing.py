@@ -95,6 +95,10 @@ class UpstreamRun:
     parts: Mapping[str, object] | None = None
     run: str = "default/upstream/manual-1"
 
+    def __post_init__(self) -> None:
+        if not isinstance(self.parts, Mapping | None):
+            raise TypeError("parts must map each part's name to its result, as in {'eu': 3}")
+
     def _read(
         self, request: run_pb2.GetUpstreamRequest
     ) -> concurrent.futures.Future[run_pb2.GetUpstreamResponse]:

@@ -49,3 +49,8 @@ def test_an_argument_named_upstream_goes_in_arguments():
     assert run_handler(proxy, arguments={"upstream": "db"}).result == "db"
     with pytest.raises(TypeError, match="arguments="):
         run_handler(proxy, upstream="db")
+
+
+def test_parts_without_names_are_refused():
+    with pytest.raises(TypeError, match="each part's name"):
+        UpstreamRun(parts=[3, 4])
