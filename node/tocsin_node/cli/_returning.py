@@ -235,7 +235,7 @@ class Returning:
                     "the job no longer knows which keys it has used or cancelled; add "
                     "--include-unknown to set them anyway"
                 )
-            keys = (one.key or one.request_id or "" for one in unknown)
+            keys = (str(one.key or one.request_id or "") for one in unknown)
             plan.warn(f"these keys of {name} may have been used or cancelled since", keys)
             if triggers and each.places:
                 lines[each.job.concurrency_key.partition("{{")[0]] += triggers
