@@ -30,6 +30,7 @@ USUAL, URGENT = 3, 9  # priorities
 ROUNDS = 14
 BACKLOG_MAX = 8.0  # seconds of work for one job or key
 LATENCY = 0.08  # seconds from a grant to its handler, without a fault
+CATCH_UP = 0.05  # seconds by which a gap may be shorter, after a start that was late
 PROMPT = 0.3  # seconds within which a run starts once it may
 AFTERMATH = 6.0  # seconds after a fault, in which workers reconnect and a new leader waits
 
@@ -196,7 +197,7 @@ class Rates(simulation.Simulation):
         for first, time in enumerate(starts):
             granted = self._earliest_grant(time)
             for count, later in enumerate(starts[first + 1 :], 1):
-                if later < granted + count * interval:
+                if later < granted + count * interval - CATCH_UP:
                     period = f"from {time:.3f} to {later:.3f}"
                     self.fail(f"a broken rate: {line} has {count + 1} starts {period}")
 

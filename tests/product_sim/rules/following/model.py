@@ -77,6 +77,7 @@ class Chains:
         self._wakes = {}  # by run, the number of the call whose snooze was the last to count
         self._rebuilt_wakes = set()  # the key and wake of each run that was rebuilt after a snooze
         self._without_copy = set()  # followers
+        self._return_times = {}  # by job
         self._missed = set()  # each upstream run that ended while a follower was removed, with that
         self._timers = {}  # the newest run of each job and timer key
         self._merging, self._merged = set(), set()  # the pieces and runs that replace undone ones
@@ -117,6 +118,10 @@ class Chains:
         for job in FOLLOWERS.get(call.job, ()):
             if job in self._days.release.absent:
                 self._missed.add((call.run, job))
+
+    def returns(self, job, time):
+        """A deploy has brought a job back. A repair creates its missed runs, without a copy."""
+        self._return_times[job] = time
 
     def snoozed(self, call):
         self._snoozes.add(call)
@@ -240,7 +245,10 @@ class Chains:
     def could_not_read(self, call, error):
         """A follower has a copy of its upstream run, but not of the parts."""
         upstream = self._calls[call.upstream_run]
-        lacks_copy = call.run in self._without_copy or (call.upstream_run, call.job) in self._missed
+        return_time = self._return_times.get(call.job)
+        was_absent = return_time is not None and return_time >= upstream[-1].time
+        is_from_a_row = was_absent or call.run.endswith("-detached")
+        lacks_copy = is_from_a_row or call.run in self._without_copy
         is_copied = not (lacks_copy or self.has_parts(call.upstream_run))
         if is_copied or not self._may_be_evicted(upstream):
             self._report(1, f"{call.run} cannot read data that must be kept: {error}")

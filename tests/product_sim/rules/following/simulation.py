@@ -85,6 +85,7 @@ class Play(simulation.Play):
         self._request_count = 0  # of the handlers that are making requests
         self._waits = []
         self._end_times = defaultdict(dict)  # by job and run, of its last call
+        self._last_calls = {}  # by run and part
         self._removal_times = {}  # by job
 
     # For handlers and the model
@@ -99,6 +100,7 @@ class Play(simulation.Play):
 
     def ended(self, call, run):
         self._end_times[call.job][call.run] = self.now()
+        self._last_calls[call.run, call.part] = call
         self.chains.ended(call)
         if call.job in JOBS:
             self._running.discard(run)
@@ -121,11 +123,18 @@ class Play(simulation.Play):
             return True
         if "dropped" in self._count_kinds or self._removal_times.get(job, since) > since:
             return True
-        ended_since = sum(time >= since for time in self._end_times[job].values())
-        listed = sum(row.job == job for row in self.rows)  # These are kept in its place.
-        return ended_since + listed > min(
-            self.release.keep_runs or 100, self.limits["runs_per_job"]
-        )
+        rivals = {name: self._rival_count(name, since) for name in self._end_times}
+        if sum(rivals.values()) > self.limits["finished_runs"]:
+            return True
+        return rivals[job] > min(self.release.keep_runs or 100, self.limits["runs_per_job"])
+
+    def _rival_count(self, job, since):
+        """A job's runs that have ended since a time, and its failures, which outlast successes."""
+        ended = {run for run, time in self._end_times[job].items() if time >= since}
+        calls = self._last_calls.values()
+        failed = {call.run for call in calls if call.job == job and call.result != "succeeded"}
+        listed_count = sum(row.job == job and row.run not in failed for row in self.rows)
+        return len(ended | failed) + listed_count
 
     # For actions
 
@@ -133,8 +142,11 @@ class Play(simulation.Play):
         jobs = release.jobs()
         for job in self.release.jobs().keys() - jobs.keys():
             self._removal_times[job] = self.now()
+        returning = self.release.absent - release.absent
         worker = Worker(queues=[QUEUE])
         self.functions = releases.declare(worker, jobs, release.functions(None))
+        for job in returning:
+            self.chains.returns(job, self.now())
         super().deploy(release)
 
     def start_chain(self, job):
