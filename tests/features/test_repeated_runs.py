@@ -60,7 +60,7 @@ async def test_the_command_and_the_page_name_the_earlier_run(monkeypatch):
         own = await pages.client.trigger("mail")
         (first,) = await pages.client.trigger_many([Trigger("mail", work_id="0f" * 16)])
         (second,) = await pages.client.trigger_many([Trigger("mail", work_id="0f" * 16)])
-        assert (await pages.client.get_run(own.name)).repeats == ""
+        assert (await pages.client.get_run(own.name)).repeats is None
         assert "repeats" not in pages.tocsin(f"run get {own.name}").stdout
         assert "no known run" in pages.tocsin(f"run get {first.name}").stdout
         assert f"{first.name}, which has the same" in pages.tocsin(f"run get {second.name}").stdout

@@ -52,7 +52,7 @@ MUTATIONS = (
     Mutation(
         "rule 2: a key's next timer replaces a late one",
         keyed._is_late_timer,
-        "return is_due_timer and sets_timer",
+        "return is_due_timer and (sets_timer or missed_due_ms(state, command) > 0)",
         "return False",
         _breaks(2, seed=33),
     ),

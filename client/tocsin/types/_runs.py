@@ -185,8 +185,8 @@ class Run:
         name: `namespace/job/run`.
         idempotency_key: The same for all attempts, and for another run only if a handler has
             repeated its trigger. A key that a handler derived is empty for a mere viewer.
-        repeats: An earlier run with the same idempotency key. Empty if the run has a key of its
-            own. None if that is unknown: only `get_run` and `get_by_key` look, and may find none.
+        repeats: An earlier run with the same idempotency key. None if none is known: only `get_run`
+            and `get_by_key` look for one, and may not find it.
         state: The state when the run was read.
         state_reason: Why it failed, was cancelled or is still waiting.
         cause: Why it was created.

@@ -28,7 +28,6 @@ async def note(proto: run_pb2.Run, run: Run, archive: ArchivedRuns, *, is_thorou
         is_thorough: search all of the job's runs in memory, and then the archive.
     """
     if not run.origin.work_id:
-        proto.repeats = ""
         return
     if is_thorough:
         earlier = await _in_memory(run, archive) or await _in_archive(run, archive)
