@@ -393,8 +393,8 @@ def test_endpoints_come_from_arguments_environment_or_the_working_directory(
 ) -> None:
     monkeypatch.delenv("TOCSIN_ENDPOINTS", raising=False)
     monkeypatch.chdir(tmp_path)
-    with pytest.raises(tocsin.ConfigError, match="TOCSIN_ENDPOINTS"):
-        tocsin.Client().get_job("report")
+    with tocsin.Client() as client, pytest.raises(tocsin.ConfigError, match="TOCSIN_ENDPOINTS"):
+        client.get_job("report")
     file = tmp_path / "cluster.yaml"
     file.write_text(
         "cluster_id: t\nnodes:\n  - {id: n1, raft: 'h:1', api: 'h:2'}\n", encoding="utf-8"
