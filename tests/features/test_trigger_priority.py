@@ -21,8 +21,8 @@ async def team():
 
 
 async def served(team):
-    """Serves the waiting runs with one slot, and returns their request IDs in order of start."""
-    calls, worker = [], Worker(slots=1)
+    """Serves the waiting runs one at a time, and returns their request IDs in order of start."""
+    calls, worker = [], Worker(slots=1, prefetch=False)
 
     async def work(ctx: Context, **arguments):
         calls.append(ctx.run.partition("/manual-")[2])

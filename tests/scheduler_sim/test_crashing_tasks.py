@@ -27,14 +27,17 @@ class DefaultWorker(WorkerProcess):
 
 @pytest.mark.parametrize("seed", range(40))
 def test_a_crashing_task_makes_no_short_run_fail(seed):
-    """The short backoff brings the runs of each crash together again."""
+    """The short backoff brings the runs of each crash together again.
+
+    All runs are of one job. Another job's turn would come before any run is prefetched.
+    """
 
     def script(sim):
         rng = sim.rng
         crash_after = rng.choice((0, 0, 0.004))
 
         async def work(sim, worker, context):
-            if context.run.startswith("default/b/"):
+            if context.run in crashing:
                 if crash_after:
                     await asyncio.sleep(rng.uniform(0, crash_after))
                 worker.kill(silent=rng.random() < 0.5)
@@ -43,13 +46,10 @@ def test_a_crashing_task_makes_no_short_run_fail(seed):
         sim.behaviours = [work]
         DefaultWorker(sim)
         DefaultWorker(sim)
-        for name in "ab":
-            call(sim, sim.client.create_job(job(name)))
-        jobs = ["default/a"] * 200
-        for index in rng.sample(range(40, len(jobs)), 4):
-            jobs[index] = "default/b"
+        call(sim, sim.client.create_job(job("a")))
         call(sim, sim.client.pause_queue("green"))
-        names = [run.name for run in call(sim, sim.client.trigger_many(jobs))]
+        names = [run.name for run in call(sim, sim.client.trigger_many(["default/a"] * 200))]
+        crashing = set(rng.sample(names[40:], 4))
         call(sim, sim.client.resume_queue("green"))
 
         runs = finish(sim, names)
@@ -57,8 +57,8 @@ def test_a_crashing_task_makes_no_short_run_fail(seed):
         assert sim.prefetched, f"seed {seed}"
         called = {start.run for start in sim.history.starts}
         assert [run.name for run in runs if run.name not in called] == [], f"seed {seed}"
-        failed = {run.job for run in runs if run.state is RunState.FAILED}
-        assert failed == {"default/b"}, f"seed {seed}"
+        failed = {run.name for run in runs if run.state is RunState.FAILED}
+        assert failed == crashing, f"seed {seed}"
 
     prefetching.play_prefetching(seed, script)
 
@@ -141,8 +141,9 @@ def test_older_runs_do_not_take_such_a_run_along():
         started = start_times(sim, 1)
         WorkerProcess(sim, ("green",), slots=200)
         finish(sim, [*older, name])
-        assert [run in older for run, _ in started] == [True, True, True, False]
-        assert span(started[-2:]) > CALM_S / 2
+        assert [run in older for run, _ in started] == [True, False, True, True]
+        assert span(started[:2]) > CALM_S / 2
+        assert span(started[1:3]) > CALM_S / 2
 
     with mock.patch.object(picking, "BACKLOG_MIN", 1):  # A turn then takes several runs.
         prefetching.play_prefetching(1, script)

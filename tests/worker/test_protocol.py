@@ -145,7 +145,7 @@ async def first_dialled(nodes):
 async def test_a_run_is_confirmed_executed_and_reported(worker, stream):
     hello = await stream.frame("hello")
     assert (hello.slots, list(hello.queues), hello.incarnation) == (SLOTS, ["default"], "")
-    assert set(hello.handlers) == {"echo", "fail", "obey", "linger"}
+    assert set(hello.handlers) == {"echo", "fail", "obey", "linger", "total"}
     assert hello.machine == ("" if os.getenv("KUBERNETES_SERVICE_HOST") else socket.gethostname())
     lease = await running(worker, stream, "obey")
     assert worker.calls == [(name_of(lease), 1, f"{RUN}#7")]

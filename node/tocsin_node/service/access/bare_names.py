@@ -107,7 +107,7 @@ def _undone(team: Team, request: Any) -> None:
         request.run = team.full_run(request.run)
 
 
-def _log(team: Team, request: Any) -> None:
+def _run_or_lease(team: Team, request: Any) -> None:
     if not request.fencing_token:  # A lease gives access to a run in any namespace.
         request.run = team.full_run(request.run)
 
@@ -204,7 +204,8 @@ _RULES: Mapping[str, _Rule] = {
     "JobService/RepairUndone": _undone,
     "JobService/DismissFailures": _dismissal,
     "CalendarService/PreviewCalendar": _calendar_preview,
-    "LogService/LocateLog": _log,
+    "LogService/LocateLog": _run_or_lease,
+    "RunService/GetUpstream": _run_or_lease,
     "JobService/ListJobs": _filter,
     "OverviewService/SearchJobs": _filter,
     "RunService/ListRuns": _filter,
