@@ -11,7 +11,12 @@ WITHDRAWN: set[str] = {
 # Proto fields whose names other messages still use, as in "GetJobResponse.failures".
 WITHDRAWN_FIELDS: set[str] = set()
 # The new defaults of Python parameters, as in {("pause_job", "hold"): "True"}.
-NEW_DEFAULTS: dict[tuple[str, str], str] = {}
+NEW_DEFAULTS: dict[tuple[str, str], str] = {
+    ("get_by_key", "with_archived"): "True",
+    ("get_run", "with_archived"): "True",
+}
+# Names that the class never had. Its constructor set them on another object.
+MISRECORDED = ("AsyncClient.claim_lease",)
 # Options that no longer have a fixed default. An import's namespace now comes from the credential.
 WITHDRAWN_DEFAULTS: set[str] = {
     "tocsin crontab import --namespace",
@@ -47,6 +52,8 @@ def without_withdrawn(interface):
 
 def _is_withdrawn(name):
     """A command takes its options with it, and a class its members."""
+    if name.endswith(MISRECORDED):
+        return True
     if name.endswith(tuple(each for each in WITHDRAWN if "." in each)):
         return True
     return not WITHDRAWN.isdisjoint(re.split(r"[ :./]", name))
