@@ -1,12 +1,15 @@
 """TriggerJobs: many runs in one call, each under an id of its own, each refused for itself."""
 
 import asyncio
+from datetime import timedelta
 from typing import Any
 
 import grpc
 
 from tests.support.api import ServerCluster, Stubs, create, refusal
 from tocsin.v1 import job_pb2, run_pb2
+from tocsin_node.core import machine
+from tocsin_node.core.command import TriggerJob
 from tocsin_node.raft.errors import DiskFull
 from tocsin_node.replica import Replica
 from tocsin_node.service.jobs import _triggers
@@ -121,3 +124,21 @@ async def test_every_node_takes_them_at_once_and_none_is_made_twice(three: Serve
     assert names[0] == names[1] == names[2]
     found = await stubs[0].runs.ListRuns(run_pb2.ListRunsRequest(page_size=1_000))
     assert len(found.runs) == 100
+
+
+async def test_a_log_entry_sets_at_most_one_part_of_timers(one: Stubs, monkeypatch: Any) -> None:
+    await create(one, overlap_policy=job_pb2.OVERLAP_POLICY_ALLOW)
+    counts, apply_entry = [], machine.apply_entry
+
+    def counted(state, index, stamp_ms, commands):
+        counts.append(sum(isinstance(each, TriggerJob) for each in commands))
+        return apply_entry(state, index, stamp_ms, commands)
+
+    monkeypatch.setattr(machine, "apply_entry", counted)
+    timers = [
+        Trigger(name="report", key=f"k{n}", delay=timedelta(days=1))
+        for n in range(_triggers.TRIGGERS_MAX)
+    ]
+    await many(one, *timers)
+    assert sum(counts) == len(timers)
+    assert max(counts) == _triggers.PART_TRIGGERS
