@@ -2,11 +2,13 @@
 
 import asyncio
 import contextlib
+import functools
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, cast
 
+from tocsin._call_time import timeout_metadata
 from tocsin._transport.retry import new_request_id
 from tocsin.client import AsyncClient, Client
 from tocsin.client._triggered import BATCH_BYTES, BATCH_TRIGGERS
@@ -159,16 +161,17 @@ class _Sending:
         return cast("run_pb2.Run", done.run)
 
     def _with_ages(self, method: str, messages: Mapping[int, Any]) -> Callable[[Any], Any]:
-        """Selects a method for each try of a call, and first brings the ages up to date."""
+        """Selects a method whose every try states the present ages. The leader adds the rest."""
 
-        def select(stubs: Any) -> Any:
+        def call(stubs: Any, request: Any, *, timeout: float, metadata: Sequence[Any]) -> Any:
             for at, message in messages.items():
                 if _has_age(entry := self._entries[at]):
                     age_s = entry.age + time.monotonic() - entry.read_time
                     message.age.FromMilliseconds(int(age_s * 1_000))
-            return getattr(stubs.jobs, method)
+            metadata = (*metadata, timeout_metadata(timeout))
+            return getattr(stubs.jobs, method)(request, timeout=timeout, metadata=metadata)
 
-        return select
+        return lambda stubs: functools.partial(call, stubs)
 
     def _message(self, at: int) -> _Message:
         entry = self._entries[at]

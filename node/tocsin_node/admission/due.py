@@ -34,9 +34,9 @@ def when(request: _Request, faults: Violations, *, now_ms: int, field: str = "")
     return 0, at_ms
 
 
-def asked_ms(age: Duration, field: str, *, now_ms: int) -> int:
+def asked_ms(age: Duration, field: str, *, sent_ms: int) -> int:
     """When a trigger of this age was asked for. Raises RequestError if the age is invalid."""
     faults = Violations()
     age_ms = duration_ms(age, f"{field}age", faults, least=0, most=AGE_MS_MAX)
     faults.refuse_if_any()
-    return max(1, now_ms - age_ms)
+    return max(1, sent_ms - age_ms)

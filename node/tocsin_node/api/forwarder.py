@@ -11,6 +11,7 @@ from tocsin._transport.channel import open_channel
 from tocsin_node.api.metadata import (
     DETAILS_KEY,
     forwarded_metadata,
+    onward_timeout,
 )
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
@@ -89,9 +90,9 @@ class Forwarder:
             async with self._terms.until_change(grace_s):
                 channel = await self.connect(address, context)
                 call: Any = channel.unary_unary(method.path, request_serializer=serialize)
-                response: bytes = await call(
-                    request, timeout=context.timeout_s(), metadata=metadata
-                )
+                timeout_s = context.timeout_s()
+                metadata += onward_timeout(context, timeout_s)
+                response: bytes = await call(request, timeout=timeout_s, metadata=metadata)
         except TimeoutError:
             raise (LeaderUnreachable if channel is None else ConnectionLost) from None
         except grpc.aio.AioRpcError as error:

@@ -1,8 +1,10 @@
 """The gRPC metadata keys, and their conversion to and from a `CallContext`."""
 
+import functools
 import re
 from typing import Any
 
+from tocsin._call_time import TIMEOUT_KEY, timeout_metadata
 from tocsin._team import LEASE_KEY, TEAM_AWARE
 from tocsin_node.service.context import CallContext, LeaseClaim
 
@@ -28,13 +30,15 @@ INVALID_SHARD = -1
 
 _SHARD = re.compile(r"[0-9]{1,9}")
 _REQUEST_TIME = re.compile(r"[0-9]{1,15}")
+_TIMEOUT = re.compile(r"[0-9]{1,9}")
 _LEASE = re.compile(r"([0-9]{1,19}) ([!-~]{1,512})")
 
 
 def call_context(call: Any, *, streaming: bool) -> CallContext:
     """Builds the context from a gRPC servicer context.
 
-    A request time or lease is ignored if malformed, and on streams, which carry many requests.
+    A request time, timeout or lease is ignored if malformed, and on streams, which carry many
+    requests.
     """
     context = CallContext(
         call.time_remaining, call.write, peer=lambda: call.peer().rpartition(":")[0]
@@ -62,7 +66,21 @@ def call_context(call: Any, *, streaming: bool) -> CallContext:
             context.request_time_ms = int(value)
         elif key == LEASE_KEY and not streaming and (claim := _LEASE.fullmatch(value)):
             context.lease = LeaseClaim(claim[2], int(claim[1]))
+        elif key == TIMEOUT_KEY and not streaming and _TIMEOUT.fullmatch(value):
+            context.elapsed_s = functools.partial(_elapsed_s, call, int(value) / 1_000)
     return context
+
+
+def _elapsed_s(call: Any, timeout_s: float) -> float:
+    remaining_s: float | None = call.time_remaining()
+    return 0.0 if remaining_s is None else max(0.0, timeout_s - remaining_s)
+
+
+def onward_timeout(context: CallContext, timeout_s: float) -> Metadata:
+    """Lets the next node continue `elapsed_s`, if the call to it starts now with this timeout."""
+    if context.elapsed_s is None:
+        return ()
+    return (timeout_metadata(context.elapsed_s() + timeout_s),)
 
 
 def forwarded_metadata(context: CallContext, node_id: str) -> Metadata:

@@ -13,7 +13,7 @@ from tocsin._transport.addresses import shift_port
 from tocsin_node.admission import RequestError
 from tocsin_node.api.forwarder import Forwarder, serialize
 from tocsin_node.api.interceptor import abort
-from tocsin_node.api.metadata import DETAILS_KEY, Metadata, caller_metadata
+from tocsin_node.api.metadata import DETAILS_KEY, Metadata, caller_metadata, onward_timeout
 from tocsin_node.api.peer_links import PING_PATH, STREAM_PREFER_OWN_S, PeerLinks
 from tocsin_node.core.command import ShardCommand, encode
 from tocsin_node.core.result import Result
@@ -83,12 +83,14 @@ class GrpcPeers:
     async def forward(
         self, shard: int, method: Method, request: Message, context: CallContext
     ) -> bytes:
-        data, metadata = serialize(request), caller_metadata(context, shard)
+        data = serialize(request)
         tried, problem = self._excluded(shard, method)
         while chosen := await self.links.choose(shard, tried):
             member, address = chosen
+            timeout_s = context.timeout_s()
+            metadata = caller_metadata(context, shard) + onward_timeout(context, timeout_s)
             try:
-                return await self._send(address, method.path, data, context.timeout_s(), metadata)
+                return await self._send(address, method.path, data, timeout_s, metadata)
             except RequestError as error:
                 if error.reason not in _NOT_SERVING:
                     raise

@@ -57,6 +57,8 @@ class CallContext:
             cluster time at which any shard accepted that request; otherwise 0.
         lease: the lease of the handler that calls. Authentication drops it unless it can add a
             right; see service/access/handlers.py.
+        elapsed_s: returns how long ago the caller sent this try, or less; see tocsin/_call_time.py.
+            It is None unless the caller has stated its timeout.
     """
 
     time_remaining: Callable[[], float | None]
@@ -80,6 +82,7 @@ class CallContext:
     accepted_ms: int = 0
     is_part: bool = False
     lease: LeaseClaim | None = None
+    elapsed_s: Callable[[], float] | None = None
 
     def actor(self) -> Actor:
         caller = self.caller
