@@ -24,7 +24,7 @@ DIST := dist
 
 .DEFAULT_GOAL := help
 .PHONY: help venv demo up dist test test-slow test-celery test-oldest-django test-system test-prometheus3 test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
-        check-javascript docs pictures docs-site check-docs proto cost bench bench-peers chaos chaos-quick clean
+        check-javascript docs pictures docs-site check-docs proto cost bench bench-everyday bench-peers chaos chaos-quick clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-21s %s\n", $$1, $$2} \
@@ -159,6 +159,9 @@ cost: .venv/.installed .tools/python-$(PINNED_PYTHON)/.installed ## check the ca
 
 bench: .venv/.installed ## measure a cluster and print the table: ten minutes; FULL=1: full sizes
 	$(BIN)/python -m bench $(if $(FULL),--full)
+
+bench-everyday: .venv/.installed .tools/peers/.installed ## compare single triggers with other queues; ARGS='--peers celery --paths loop'
+	$(BIN)/python -m bench.everyday $(ARGS)
 
 bench-peers: .venv/.installed .tools/peers/.installed ## compare with other queues; SIZES='--graphile 100000'
 	$(BIN)/python -m bench.peers $(SIZES)
@@ -316,7 +319,7 @@ $(BIN)/pip:
 	$(PYTHON) -m venv $(@D)/venv
 	$(@D)/venv/bin/python $(PIP_INSTALL) -r $(@D)/requirements.lock \
 	  && $(@D)/venv/bin/python -m pip check --quiet \
-	  || { rm -rf $(@D)/venv; echo "Celery could not be installed" >&2; }
+	  || { rm -rf $(@D)/venv; echo "Celery and procrastinate could not be installed" >&2; }
 	$(CONDA_CREATE) --prefix $(abspath $(@D))/redis redis-server=8.8.0 || echo "Redis could not be installed" >&2
 	if command -v npm >/dev/null; then cd $(@D) && npm ci --ignore-scripts --no-audit --no-fund \
 	  || echo "graphile-worker could not be installed" >&2; fi

@@ -1,6 +1,7 @@
 """Access settings for benchmarks on a secured cluster."""
 
 from dataclasses import replace
+from pathlib import Path
 
 from tocsin import AsyncClient
 from tocsin._transport import credentials
@@ -19,7 +20,12 @@ async def onboard(scratch: Scratch, admin: AsyncClient, *namespaces: str) -> Non
         namespaces=[NamespacePolicy(each, queues=["default"]) for each in namespaces]
     )
     await admin.apply_access(policy)
-    issued = await admin.create_token("workers", ["worker:default"])
-    path = scratch.folder / "worker.cred"
+    scratch.credentials = await issue(scratch, admin, "workers", "worker:default")
+
+
+async def issue(scratch: Scratch, admin: AsyncClient, name: str, role: str) -> Path:
+    """Creates a token, and returns its credentials file."""
+    issued = await admin.create_token(name, [role])
+    path = scratch.folder / f"{name}.cred"
     credentials.write(path, replace(credentials.read(scratch.credentials), token=issued.secret))
-    scratch.credentials = path
+    return path

@@ -19,21 +19,24 @@ class Cost(NamedTuple):
 async def cost_per_s(cluster: Cluster, seconds: float) -> dict[str, Cost]:
     """Watches each node for a time."""
     pids = {node_id: cluster.pids()[node_id] for node_id in cluster.scratch.node_ids}
-    before = {node_id: _so_far(pid) for node_id, pid in pids.items()}
+    before = {node_id: cost_so_far(pid) for node_id, pid in pids.items()}
     await asyncio.sleep(seconds)
     return {
         node_id: Cost(
-            *((new - old) / seconds for new, old in zip(_so_far(pid), before[node_id], strict=True))
+            *(
+                (new - old) / seconds
+                for new, old in zip(cost_so_far(pid), before[node_id], strict=True)
+            )
         )
         for node_id, pid in pids.items()
     }
 
 
-def _so_far(pid: int) -> Cost:
+def cost_so_far(pid: int) -> Cost:
     cpu_ms, wake_ups = 1_000 * time.clock_gettime(~pid << 3 | 2), 0.0  # clock_getcpuclockid(3)
     for thread in Path(f"/proc/{pid}/task").iterdir():
         with contextlib.suppress(OSError):
             wake_ups += int((thread / "schedstat").read_text().split()[2])
-            for child in map(_so_far, map(int, (thread / "children").read_text().split())):
+            for child in map(cost_so_far, map(int, (thread / "children").read_text().split())):
                 cpu_ms, wake_ups = cpu_ms + child.cpu_ms, wake_ups + child.wake_ups
     return Cost(cpu_ms, wake_ups)

@@ -34,21 +34,22 @@ class Processes:
         self, command: list[object], log: Path, *, env: Mapping[str, str] | None = None, **more: Any
     ) -> subprocess.Popen[bytes]:
         with log.open("ab") as output:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
             process = subprocess.Popen(
                 [str(word) for word in command],
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
                 start_new_session=True,
                 env={**os.environ, **(env or {})},
-                **more,
+                **(streams | more),
             )
         self._started.append(process)
         return process
 
+    def pids(self) -> list[int]:
+        return [process.pid for process in self._started]
+
     def cpu_s(self) -> float:
         """CPU seconds of all of them and of all that they have started."""
-        return sum(tree_cpu_s({str(each.pid): each.pid for each in self._started}).values())
+        return sum(tree_cpu_s({str(pid): pid for pid in self.pids()}).values())
 
     def end(self, process: subprocess.Popen[bytes]) -> None:
         """Asks it to end, and waits."""
@@ -114,7 +115,7 @@ def postgres(folder: Path, processes: Processes, standbys: int = 0) -> str:
     names = [f"standby{number + 1}" for number in range(standbys)]
     quorum = [f"synchronous_standby_names=ANY 1 ({', '.join(names)})"] if names else []
     uri = start("primary", *quorum)
-    _until("PostgreSQL accepts connections", lambda: _accepts(uri))
+    until("PostgreSQL accepts connections", lambda: _accepts(uri))
     for name in names:
         run("pg_basebackup", "-d", uri, "-D", folder / name, "-R", "--checkpoint=fast")
         start(name, f"cluster_name={name}")  # the name that it gives the primary
@@ -133,7 +134,7 @@ def until_durable(uri: str, standbys: int) -> None:
         (position,) = server.execute("SELECT pg_current_wal_flush_lsn()").fetchone() or ()
         query = "SELECT state, sync_state, replay_lsn >= %s::pg_lsn FROM pg_stat_replication"
         expected = [("streaming", "quorum", True)] * standbys
-        _until(
+        until(
             f"{standbys} standbys take part in quorum commit",
             lambda: server.execute(query, [position]).fetchall() == expected,
         )
@@ -149,23 +150,25 @@ def _accepts(uri: str) -> bool:
     return True
 
 
-def _until(what: str, condition: Callable[[], bool]) -> None:
+def until(what: str, condition: Callable[[], bool], *, every_s: float = 0.05) -> None:
     end = time.monotonic() + PATIENCE_S
     while not condition():
         if time.monotonic() > end:
             raise TimeoutError(f"not within {PATIENCE_S:g} s: {what}")
-        time.sleep(0.05)
+        time.sleep(every_s)
 
 
-def redis(folder: Path, processes: Processes, sync: str | None) -> str:
-    """Starts a server that syncs its log `always` or `everysec`, or has none. Returns its URI."""
+def redis(folder: Path, processes: Processes, sync: str | None, port: int = 0) -> str:
+    """Starts a server that syncs its log `always` or `everysec`, or has none. Returns its URI.
+
+    Args:
+        port: a TCP port on loopback for its clients. Without one, they use a Unix socket.
+    """
     if not (PYTHON.exists() and REDIS.exists()):
         raise Missing("run make bench-peers, which installs Celery and Redis")
     socket = folder / "redis.sock"
     durable = ["--appendonly", "yes", "--appendfsync", sync, "--save", ""] if sync else []
-    processes.start(
-        [REDIS, "--port", "0", "--unixsocket", socket, "--dir", folder, *durable],
-        folder / "redis.log",
-    )
-    _until("Redis listens", socket.exists)
-    return f"redis+socket://{socket}"
+    listeners = ["--bind", "127.0.0.1", "--port", port, "--unixsocket", socket]
+    processes.start([REDIS, *listeners, "--dir", folder, *durable], folder / "redis.log")
+    until("Redis listens", socket.exists)
+    return f"redis://127.0.0.1:{port}" if port else f"redis+socket://{socket}"
