@@ -35,6 +35,8 @@ SHAPES = ("function:1x8", "function:10x8", "command:1x8", "http:1x8", "http:1x20
 SHAPES += ("reuse:1x8", "logs:1x8", "slow:1x8", "2ms:1x8")
 TEAMS = 50
 SLOW_SHARE = 10  # `slow` runs this many times fewer jobs
+LEAD_S = 6.5
+STORED_PER_S = 2_500  # a lower bound for the jobs that are stored and archived in a second
 STARTED_CORES = 0.5  # below this, the processes have finished starting
 QUIET_CORES = 0.08  # within this of the idle load, the uploads of logs have ended
 SAMPLE_S = 0.5
@@ -139,7 +141,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             scratch.start(name, _worker_command(kind, str(scratch.config), slots, pem))
         await cluster.until_workers(client, int(workers))
         await _until_below(cluster, STARTED_CORES)
-        due = datetime.fromtimestamp(_load.instant_for(count, lead_s=7), UTC)
+        due = datetime.fromtimestamp(int(time.time() + LEAD_S + count / STORED_PER_S), UTC)
         await _load.store(client, [_job(kind, number, due, url) for number in range(count)])
         await cluster.until_archived(client)
         if time.time() > due.timestamp() - 0.3 - SAMPLE_S:

@@ -14,7 +14,8 @@ those are left out. It polls every 100 ms and skips its retry backoff, to avoid 
 Each round runs the mixed herd on one and three nodes, and on PostgreSQL with no and two standbys.
 bench/README.md explains the comparisons.
 
-*Ordinary* is the plain function of bench.ordinary, in one worker with 8 slots.
+*Ordinary* is the plain function of bench.ordinary, in one worker with 8 slots. Each system gets
+enough jobs for five seconds, because polling and warming up dominate a shorter herd.
 graphile-worker has its default batching and polls every 100 ms. Celery's Redis syncs each write.
 Tocsin prefetches by default. graphile-worker does not, so it also runs with its fast preset.
 
@@ -24,6 +25,7 @@ Tocsin prefetches by default. graphile-worker does not, so it also runs with its
 import argparse
 import functools
 import json
+import math
 import shutil
 import signal
 import statistics
@@ -58,6 +60,7 @@ PATIENCE_S = 600.0
 # Lower bounds for the jobs that a peer stores in a second.
 GRAPHILE_PER_S, CELERY_PER_S, CELERY_SYNCED_PER_S = 8_000, 700, 200
 LEAD_S = 6.0
+MARGIN = 1.3  # on the jobs of a herd that is repeated because it was too short
 POLL_S, LAST_POLL_S = 0.1, 0.02  # the second as for Tocsin, once the end is near
 NODES = {"tocsin_1": 1, "tocsin_3": 3}
 # The standbys, and each worker's slots: those of the fast preset, or as many as in bench.mixed.
@@ -105,18 +108,19 @@ def main() -> None:
     parser.add_argument("--celery", type=int, default=10_000, help="jobs; 0: leave it out")
     parser.add_argument("--own", type=int, default=50_000, help="uniform jobs; 0: leave them out")
     parser.add_argument("--mixed", type=int, default=50_000, help="mixed jobs; 0: leave them out")
-    parser.add_argument("--ordinary", type=int, default=2_000, help="jobs; 0: leave them out")
+    parser.add_argument("--ordinary", type=int, default=2_000, help="least jobs; 0: leave out")
+    parser.add_argument("--seconds", type=float, default=5, help="least time of an ordinary herd")
     parser.add_argument("--rounds", type=int, default=3, help="of the mixed and ordinary herds")
     parser.add_argument("--json", action="store_true", help="one JSON line")
     options = parser.parse_args()
     counts = options.graphile, options.celery, options.own, options.mixed, options.ordinary
-    if options.rounds < 1 or min(counts) < 0:
-        parser.error("--rounds must be at least 1, and job counts at least 0")
+    if options.rounds < 1 or min(counts) < 0 or not 0 <= options.seconds <= 60:
+        parser.error("--rounds must be at least 1, job counts at least 0, and --seconds 0 to 60")
     # As on Ctrl-C, stop the servers.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     found: dict[str, Any] = {"bench": "peers", **surroundings()}
     if options.ordinary:
-        found["ordinary"] = ordinary(options.ordinary, options.rounds)
+        found["ordinary"] = ordinary(options.ordinary, options.seconds, options.rounds)
     if options.mixed:
         found |= mixed(options.mixed, options.rounds)
     if options.own:
@@ -124,35 +128,49 @@ def main() -> None:
     report(found, as_json=options.json)
 
 
-def ordinary(jobs: int, rounds: int) -> dict[str, Any]:
+def ordinary(least_jobs: int, least_s: float, rounds: int) -> dict[str, Any]:
     """Plain functions on 8 slots: three nodes against each peer's single server, in turns."""
 
-    def own() -> dict[str, Any]:
+    def own(jobs: int) -> dict[str, Any]:
         found = run_ordinary(f"function:1x{SLOTS}", jobs)
         took_s = jobs / found["runs_per_s"]
         return {"jobs_per_s": jobs / took_s, "drained_s": took_s, "cpu_us_per_job": found["all_us"]}
 
-    systems: dict[str, Callable[[], dict[str, Any]]] = {
+    def peer(make: Callable[..., Any], **settings: bool) -> Callable[[int], dict[str, Any]]:
+        return lambda jobs: herd(functools.partial(make, slots=SLOTS, **settings), jobs, workers=1)
+
+    systems = {
         "tocsin": own,
-        "graphile": lambda: herd(functools.partial(graphile, slots=SLOTS), jobs, workers=1),
-        "graphile_fast": lambda: herd(functools.partial(graphile, slots=SLOTS, fast=True), jobs, 1),
-        "celery": lambda: herd(functools.partial(celery, slots=SLOTS, defaults=True), jobs, 1),
-        "celery_durable": lambda: herd(functools.partial(celery, slots=SLOTS), jobs, workers=1),
+        "graphile": peer(graphile),
+        "graphile_fast": peer(graphile, fast=True),
+        "celery": peer(celery, defaults=True),
+        "celery_durable": peer(celery),
     }
+    counts = dict.fromkeys(systems, least_jobs)
     results: dict[str, list[dict[str, Any]]] = {name: [] for name in systems}
     missing = {}
     for number in range(rounds):
         for name in reversed(systems) if number % 2 else systems:
             try:
-                result = systems[name]()
+                result = long_enough(systems[name], counts[name], least_s)
             except Missing as error:
                 missing[f"{name}_missing"] = str(error)
                 continue
             print(f"round {number + 1}, {name}: {json.dumps(result)}", file=sys.stderr, flush=True)
-            if result.get("lost"):
-                raise RuntimeError(f"{name} lost jobs")
+            counts[name] = result["jobs"]
             results[name].append(result)
-    return {**compare(results, ORDINARY_ROWS), **missing}
+    return {"jobs": counts, **compare(results, ORDINARY_ROWS), **missing}
+
+
+def long_enough(run: Callable[[int], dict[str, Any]], jobs: int, least_s: float) -> dict[str, Any]:
+    """Repeats a herd with more jobs until it lasts long enough, and returns that last result."""
+    while True:
+        result = run(jobs)
+        if result.get("lost"):
+            raise RuntimeError(f"jobs were lost: {result}")
+        if result["drained_s"] >= least_s:
+            return {"jobs": jobs, **result}
+        jobs = math.ceil(result["jobs_per_s"] * least_s * MARGIN)
 
 
 def mixed(jobs: int, rounds: int) -> dict[str, Any]:
@@ -398,7 +416,7 @@ def celery(slots: int = 0, *, defaults: bool = False) -> Iterator[Peer]:
             lambda count, due_s: call("enqueue", count, due_s),
             until_empty,
             work,
-            CELERY_SYNCED_PER_S if slots else CELERY_PER_S,
+            CELERY_SYNCED_PER_S if slots and not defaults else CELERY_PER_S,
         )
 
 
