@@ -79,14 +79,16 @@ def ratios(large: Site, other: Site, empty: Site, rounds: int) -> dict[str, Any]
             "other_list": (other, partial(rows.command, other, rows.LIST)),
             "list": (large, partial(rows.command, large, rows.LIST)),
             "export": (large, partial(rows.command, large, rows.EXPORT)),
+            "audit": (large, partial(rows.command, large, rows.AUDIT)),
             "sync": (large, partial(rows.command, large, rows.SYNC)),
             "lone_sync": (empty, partial(rows.command, empty, rows.SYNC)),
             "few_undone": (large, undone[shop.FEW_FAILURES]),
             "many_undone": (large, undone[shop.MANY_FAILURES]),
         }
         growth = len(undone[shop.MANY_FAILURES]()) / len(undone[shop.FEW_FAILURES]())
-        for site, line in (empty, rows.EXPORT), (empty, rows.SYNC), (other, "job list broken/"):
-            rows.command(site, line)  # compiles the modules
+        for line in rows.EXPORT, rows.AUDIT, rows.SYNC:
+            rows.command(empty, line)  # compiles the modules
+        rows.command(other, "job list broken/")
         costs: dict[str, list[Cost]] = {name: [] for name in steps}
         for number in range(rounds):
             for name in reversed(steps) if number % 2 else steps:
@@ -100,6 +102,7 @@ def ratios(large: Site, other: Site, empty: Site, rounds: int) -> dict[str, Any]
 
     return {
         "export_to_list": ratio("export", "list"),
+        "audit_to_list": ratio("audit", "list"),
         "sync_to_lone_sync": ratio("sync", "lone_sync"),
         "list_to_other": ratio("list", "other_list"),
         "undone_row_many_to_few": ratio("many_undone", "few_undone", growth),

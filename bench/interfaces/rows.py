@@ -16,6 +16,7 @@ from tocsin import Client
 SYNC = f"job sync {APPLICATION}:worker"
 LIST = f"job list {NAMESPACE}/"
 EXPORT = f"job export {NAMESPACE}/"
+AUDIT = "job audit"
 SCRATCH = f"{NAMESPACE}/scratch"
 _FINDINGS = (0, 1)  # the exit codes of a command that reports problems
 
@@ -39,7 +40,7 @@ COMMANDS = (
     f"job trigger {JOB}",
     *(f"job {verb} {JOB}" for verb in ("get", "history", "occurrences", "grid", "graph")),
     "job explain {run}",
-    "job audit",
+    AUDIT,
     f"job repair {MANY_FAILURES} --dry-run",
     f"job dismiss {MANY_FAILURES} --dry-run",
     f"job reconcile {NAMESPACE}/ --dry-run",

@@ -103,7 +103,7 @@ def filled(version: str, nodes: int, jobs: int, runs: int, folder: Path | None) 
             cluster = stack.enter_context(_cluster.running(nodes, folder=folder, web=True))
         site = Site(cluster, version)
         site.start_worker()
-        site.python(APPLICATION, str(jobs), str(runs))
+        site.python("bench.interfaces.fill", str(jobs), str(runs))
         asyncio.run(site.settle())
         yield site
 

@@ -9,10 +9,11 @@ import pytest
 
 from bench import _cluster, _scripted, ordinary, punctual
 from bench._cluster import Start
+from bench.everyday import __main__ as everyday
 from bench.interfaces import rows, sites
 from bench.interfaces.__main__ import ratios
 from bench.mixed import FAULTS, run_once
-from bench.peers.__main__ import compare
+from bench.peers.__main__ import compare, long_enough
 from tocsin.v1 import worker_pb2
 from tocsin_node import config
 
@@ -92,8 +93,25 @@ def test_every_interface_is_timed_and_the_targets_have_ratios(monkeypatch):
             if not name.startswith("tocsin") or name.endswith("{file}"):
                 assert site.cost(call).client_s > 0
         found = ratios(site, site, site, rounds=1)
-    assert len(found) == 4
+    assert len(found) == 5
     assert all(each["median"] > 0 for each in found.values())
+
+
+def test_every_everyday_path_is_measured_and_the_floor_has_a_single_caller():
+    sizes = "--rounds=1", "--scale=0.1"
+    found = json.loads(_run("bench.everyday", "--peers=floor", *sizes, "--json"))["figures"]
+    assert {figure.partition(".")[0] for figure in found} == everyday.PATHS.keys()
+    assert all(row["tocsin"] > 0 for figure, row in found.items() if "all_cpu" in figure)
+    assert found["sparse.latency_ms"]["tocsin/floor"]["median"] > 0
+    assert found["jitter.all_cpu_ms"]["floor"] == found["sparse.all_cpu_ms"]["floor"]
+    assert "floor" not in found["threads.wall_ms"]
+
+
+def test_everyday_ratios_are_taken_within_each_round():
+    costs = {"tocsin": (2, 8, 9), "celery": (1, 2, 9)}
+    rounds = {name: [{"loop": {"wall_ms": each}} for each in costs[name]] for name in costs}
+    row = {"tocsin": 8, "celery": 2, "tocsin/celery": {"median": 2, "min": 1, "max": 4}}
+    assert everyday.compare(rounds | {"floor": [{}] * 3}) == {"loop.wall_ms": row}
 
 
 def test_a_move_is_compared_with_a_failover():
@@ -106,6 +124,15 @@ def test_a_share_is_the_worst_first_start_over_the_duration():
     starts = [Start("a", 2, 100, 109), Start("a", 1, 100, 101), Start("b", 1, 100, 102)]
     expected = {"runs": 2, "p50_ms": 1_500, "max_ms": 2_000, "share": 0.2}
     assert punctual.lateness(starts, herd_s=10) == expected
+
+
+def test_a_short_herd_is_repeated_with_more_jobs():
+    def run(jobs):
+        took_s = 1 + jobs / 10_000  # The first second is a fixed cost.
+        return {"drained_s": took_s, "jobs_per_s": jobs / took_s}
+
+    assert 5 <= long_enough(run, 2_000, least_s=5)["drained_s"] < 7
+    assert long_enough(run, 50_000, least_s=5)["jobs"] == 50_000
 
 
 def test_peers_are_compared_within_each_round():
