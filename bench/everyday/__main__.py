@@ -101,7 +101,7 @@ def measure(system: System, paths: Collection[str], scale: float) -> Round:
     with system.start() as site:
         warm_up(site)
         measured = {path: PATHS[path](site, scale) for path in needed}
-        site.stop_producer("producer")
+        site.stop_clients()
     return {path: measured[sources[path]] for path in PATHS if sources.get(path) in measured}
 
 

@@ -35,7 +35,7 @@ def warm_up(site: Site) -> None:
     site.start_producer("producer")
     _produce(site, "loop", 1, 1, PATIENCE_S)
     _produce(site, "loop", 5 * THREADS, THREADS, PATIENCE_S)
-    if site.worker_pids:
+    if site.worker:
         _produce(site, "ask", 2)
     time.sleep(ARCHIVE_S)
 

@@ -33,7 +33,7 @@ class Site:
     app: str
     environment: dict[str, str]
     server_pids: list[int] = field(default_factory=list)
-    worker_pids: list[int] = field(default_factory=list)
+    worker: subprocess.Popen[bytes] | None = None
     producers: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
     started_count: int = 0
 
@@ -48,11 +48,13 @@ class Site:
             command, cwd=self.folder, env=environment, check=True, stdout=subprocess.DEVNULL
         )
 
-    def start(self, name: str, arguments: Sequence[object], **variables: str) -> int:
-        """Starts the system's Python, and returns its process id."""
+    def start(
+        self, name: str, arguments: Sequence[object], **variables: str
+    ) -> subprocess.Popen[bytes]:
+        """Starts the system's Python."""
         command = [self.python, *arguments]
         environment = self.environment | variables
-        return self.processes.start(command, self._log(name), env=environment, cwd=self.folder).pid
+        return self.processes.start(command, self._log(name), env=environment, cwd=self.folder)
 
     def start_producer(self, name: str) -> None:
         self.producers[name] = self.processes.start(
@@ -67,6 +69,13 @@ class Site:
     def stop_producer(self, name: str) -> None:
         with self.producers.pop(name) as producer:
             producer.terminate()
+
+    def stop_clients(self) -> None:
+        """Call this while the servers still run, because a worker needs them to exit cleanly."""
+        for name in list(self.producers):
+            self.stop_producer(name)
+        if self.worker:
+            self.processes.end(self.worker)
 
     def produce(self, *request: object, producer: str = "producer") -> Any:
         """Calls a method of `_producer.Producer`, and returns its result."""
@@ -97,7 +106,7 @@ class Site:
     def cpu_ms(self) -> Figures:
         """What each party has used so far, with its child processes."""
         servers = [cost_so_far(pid).cpu_ms for pid in self.server_pids]
-        worker = sum(cost_so_far(pid).cpu_ms for pid in self.worker_pids)
+        worker = cost_so_far(self.worker.pid).cpu_ms if self.worker else 0.0
         client = sum(cost_so_far(producer.pid).cpu_ms for producer in self.producers.values())
         return {
             "all_cpu_ms": client + sum(servers) + worker,

@@ -37,7 +37,7 @@ def tocsin(version: str = "") -> Iterator[Site]:
         site.server_pids = [pids.pop(leader), *pids.values()]
         site.run("-c", f"import {app} as app; app.worker.sync()")
         work = ["-c", f"import {app} as app; app.worker.run()"]
-        site.worker_pids = [site.start("worker", work, TOCSIN_CREDENTIALS=credentials["worker"])]
+        site.worker = site.start("worker", work, TOCSIN_CREDENTIALS=credentials["worker"])
         for node_id in cluster.scratch.node_ids:
             site.until_logged(node_id, "dashboard at")
         yield site
@@ -65,7 +65,7 @@ def celery() -> Iterator[Site]:
         site = Site(folder, processes, PEERS_PYTHON, f"{APPS}.with_celery", environment)
         site.server_pids = processes.pids()
         work = ["-m", "celery", "-A", site.app, "worker", "--concurrency", SLOTS]
-        site.worker_pids = [site.start("worker", work)]
+        site.worker = site.start("worker", work)
         yield site
 
 
@@ -80,7 +80,7 @@ def procrastinate() -> Iterator[Site]:
         site = Site(folder, processes, PEERS_PYTHON, app, _environment(PEER_URI=uri))
         site.server_pids = processes.pids()
         site.run("-c", f"import {app} as app; app.create_tables()")
-        site.worker_pids = [site.start("worker", ["-c", f"import {app} as app; app.work()"])]
+        site.worker = site.start("worker", ["-c", f"import {app} as app; app.work()"])
         yield site
         _servers.until_durable(uri, standbys=1)
 
@@ -93,7 +93,7 @@ def floor() -> Iterator[Site]:
         site = Site(folder, processes, OWN_PYTHON, f"{APPS}.with_floor", environment)
 
         def start(name: str, *ports: int) -> int:
-            pid = site.start(name, ["-m", "bench.everyday._floor", *ports])
+            pid = site.start(name, ["-m", "bench.everyday._floor", *ports]).pid
             site.until_logged(name, READY)
             return pid
 
