@@ -190,6 +190,66 @@ async def test_a_watch_resumes_where_it_was(one: Stubs) -> None:
     await second.aclose()  # type: ignore[attr-defined]
 
 
+async def test_a_watch_that_names_runs_sends_only_those_and_without_a_pause(one, monkeypatch):
+    monkeypatch.setattr(watches, "COALESCE_S", 3600)
+    await create(one)
+    own, other = [(await trigger(one, "report", each)).name for each in ("own", "other")]
+    coming = "default/report/manual-coming"
+    frames = watch(one, parent="default/report", runs=[own, coming])
+    existing, _ = await until_caught_up(frames)
+    assert [run.name for run in existing] == [own]
+    await cancel(one, other)
+    await trigger(one, "report", "coming")
+    assert [run.name for run in await next_runs(frames)] == [coming]
+    await cancel(one, own)
+    (ended,) = await next_runs(frames)
+    assert (ended.name, ended.state) == (own, run_pb2.RUN_STATE_CANCELLED)
+    await frames.aclose()
+
+
+async def test_changes_of_other_runs_do_not_wake_a_watch_that_names_runs(one, monkeypatch):
+    monkeypatch.setattr(watches, "HEARTBEAT_MS", 3_600_000)
+    await create(one)
+    own = await trigger(one, "report", "own")
+    frames = watch(one, parent="default/report", runs=[own.name], from_revision=own.revision)
+    await until_caught_up(frames)
+    await trigger(one, "report", "first")
+    woken = []
+    monkeypatch.setattr(watches.RunWatches, "_take_unsent", lambda *_: woken.append(1) or [])
+    for number in range(5):
+        await cancel(one, (await trigger(one, "report", f"other-{number}")).name)
+    assert not woken
+    await frames.aclose()
+
+
+async def test_only_the_eviction_of_a_named_run_refuses_its_watch(one):
+    await create(one, keep_runs=1)
+    own, evicted, last = [await trigger(one, "report", each) for each in ("own", "a", "b")]
+    await cancel(one, evicted.name)
+    await cancel(one, last.name)
+    terms = {"parent": "default/report", "from_revision": own.revision}
+    frames = watch(one, runs=[own.name], **terms)
+    assert (await anext(frames)).caught_up
+    await frames.aclose()
+    refused = await refusal(anext(watch(one, runs=[own.name, evicted.name], **terms)))
+    assert refused.reason == "REVISION_COMPACTED"
+
+
+@pytest.mark.parametrize(
+    ("parent", "runs", "field"),
+    [
+        ("a/x", ["a/x/manual-1", "b/x/manual-1"], "runs[1]"),
+        ("a", ["a/x/manual-1"], "runs[0]"),
+        ("", [""], "runs[0]"),
+        ("a/x", ["a/x/no run"], "runs[0]"),
+        ("a/x", [f"a/x/manual-{number}" for number in range(1_001)], "runs"),
+    ],
+)
+async def test_a_watch_names_only_runs_of_its_job(one, parent, runs, field):
+    refused = await refusal(anext(watch(one, parent=parent, runs=runs)))
+    assert refused.fields == [field]
+
+
 async def test_a_watch_is_filtered(one: Stubs) -> None:
     await create(one, "a/x")
     await create(one, "b/y")

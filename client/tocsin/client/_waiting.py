@@ -1,18 +1,20 @@
 """Waits for one or many runs to end, across leader changes.
 
-One watch for each job serves all of its runs that are waited for. While that watch is refused,
-silent or on a node without a leader, the runs are polled. Only the wait's own timeout, or an error
-that a retry cannot help, ends it. A run that has left memory is read from the archive.
+A wait opens one watch for each job, which names the runs that it waits for. If they are too many to
+name, or the node is too old, the watch delivers all runs of the job. While it is refused, silent or
+on a node without a leader, the runs are polled. Only the wait's own timeout, or an error that a
+retry cannot help, ends it. A run that has left memory is read from the archive.
 """
 
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from typing import Protocol
 
 from tocsin._display import render
 from tocsin._transport.channel import Router
+from tocsin._watches import WATCHED_RUNS_MAX
 from tocsin.client import _blocked_loop, _wait_reasons
 from tocsin.client._calling_run import is_in_handler
 from tocsin.errors import (
@@ -51,7 +53,7 @@ class Source(_blocked_loop.Source, _wait_reasons.Source, Protocol):
     _pool: Router
 
     def _watch(
-        self, parent: str, filter: str, from_revision: int
+        self, parent: str, filter: str, from_revision: int, runs: Sequence[str]
     ) -> AsyncGenerator[RunChanges]: ...
 
 
@@ -183,9 +185,10 @@ class _JobWait:
         oldest = refusals = 0
         while self._waited:
             revision = max(oldest, min(self._known[name].revision for name in self._waited))
+            named = sorted(self._waited) if len(self._waited) <= WATCHED_RUNS_MAX else []
             try:
                 async with contextlib.aclosing(
-                    self._source._watch(self._job, wanted, revision)
+                    self._source._watch(self._job, wanted, revision, named)
                 ) as frames:
                     async with self._source._pool.endpoints.openings():
                         self._receive(await anext(frames))

@@ -3,20 +3,26 @@
 Any node serves a watch from its own state. A watch does not buffer changes: it repeatedly reads the
 runs that changed after the last revision that it sent. A slow reader therefore costs no memory,
 sees each run's newest state instead of every step, and can resume on another node.
+
+A watch of a job or namespace wakes for every change, and reads the feed of all changes. With one
+such watch for each waiting caller, the cost would grow with callers times runs. So a watch may name
+its runs. Only their changes wake it, it reads nothing else, and it sends them without a pause.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
+from contextlib import aclosing, contextmanager
 from dataclasses import dataclass, field
 
+from tocsin._watches import WATCHED_RUNS_MAX
 from tocsin.v1 import run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Parent, RequestError, Violations
 from tocsin_node.core import shares
+from tocsin_node.core.model import CHILD_MARK
 from tocsin_node.replica import Changes, Replica
-from tocsin_node.service._filters import RunFilter
+from tocsin_node.service._filters import RunFilter, holds_run
 from tocsin_node.service._pages import (
     CHECK_EVERY,
     Page,
@@ -53,6 +59,9 @@ class RunWatches:
         self._reads = reads
         self._knows_leader = knows_leader
         self._watches: set[_Watch] = set()
+        self._unnamed: set[_Watch] = set()
+        self._by_run: _Index = {}
+        self._by_parent: _Index = {}  # the watches that also want the children of their runs
         self._watch_limit = NodeLimit(replica, shares.WATCHES, WATCHES_MAX)
         self._closed = False
         replica.subscribe(self._on_changes)
@@ -63,9 +72,22 @@ class RunWatches:
             watch.changed.set()
 
     def _on_changes(self, changes: Changes) -> None:
-        if changes.runs:
-            for watch in self._watches:
-                watch.changed.set()
+        if not (self._watches and changes.runs):
+            return
+        for watch in self._unnamed:
+            watch.changed.set()
+        if changes.restored:
+            for watch in self._watches - self._unnamed:
+                watch.note(self._named_runs(watch))
+            return
+        if self._by_run:
+            for name in filter(self._by_run.__contains__, changes.runs):
+                for watch in self._by_run[name]:
+                    watch.note([name])
+        if self._by_parent:
+            for name in changes.runs:
+                for watch in self._by_parent.get(name.partition(CHILD_MARK)[0], ()):
+                    watch.note([name])
 
     async def WatchRuns(  # noqa: N802
         self, request: run_pb2.WatchRunsRequest, context: CallContext
@@ -81,19 +103,54 @@ class RunWatches:
         wanted = admit_filter(request.filter, parent, context, faults)
         if request.from_revision < 0:
             faults.expected("from_revision", request.from_revision, "0, or a revision")
+        runs = _admit_runs(request.runs, parent, faults)
         faults.refuse_if_any()
-        self._reads.refuse_undone(request.from_revision)
-        watch = _Watch(
-            context.caller.narrow(parent), wanted, request.from_revision, asyncio.Event()
-        )
-        with self._watch_limit.hold(holder(context.caller, parent.namespace)):
-            self._watches.add(watch)
-            try:
-                async for frame in self._frames(watch):
-                    await hide_earlier(frame, self._replica, context)
-                    yield frame
-            finally:
-                self._watches.discard(watch)
+        watch = _Watch(context.caller.narrow(parent), wanted, request.from_revision, runs)
+        self._reads.refuse_undone(watch.revision, may_miss_evicted=self._may_miss_evicted(watch))
+        with self._watch_limit.hold(holder(context.caller, parent.namespace)), self._listed(watch):
+            async for frame in self._frames(watch):
+                await hide_earlier(frame, self._replica, context)
+                yield frame
+
+    def _may_miss_evicted(self, watch: _Watch) -> bool:
+        """A busy cluster evicts runs all the time, which need not concern a watch of others."""
+        state = self._replica.state
+        for name in watch.runs:
+            run = state.runs.get(name)
+            if run is None or not holds_run(state, watch.parent, run):
+                return True
+            if run.is_parent and watch.filter.with_children:
+                return True
+        return not watch.runs
+
+    @contextmanager
+    def _listed(self, watch: _Watch) -> Iterator[None]:
+        """Has `_on_changes` wake a watch until the `with` ends."""
+        indexes = [self._by_run, self._by_parent] if watch.filter.with_children else [self._by_run]
+        self._watches.add(watch)
+        if not watch.runs:
+            self._unnamed.add(watch)
+        for index in indexes:
+            for name in watch.runs:
+                index.setdefault(name, set()).add(watch)
+        watch.note(self._named_runs(watch))
+        try:
+            yield
+        finally:
+            self._watches.remove(watch)
+            self._unnamed.discard(watch)
+            for index in indexes:
+                for name in watch.runs:
+                    index[name].remove(watch)
+                    if not index[name]:
+                        del index[name]
+
+    def _named_runs(self, watch: _Watch) -> Iterator[str]:
+        """The runs that a watch names, and their children if it wants those."""
+        yield from watch.runs
+        if watch.filter.with_children:
+            for name in watch.runs:
+                yield from self._replica.state.families.children.get(name, ())
 
     async def _frames(self, watch: _Watch) -> _Frames:
         """Yields the changes since the watch's revision, then follows new ones until closed."""
@@ -117,8 +174,8 @@ class RunWatches:
                     revision=watch.revision, heartbeat=True, leaderless=leaderless
                 )
                 sent_ms = clock.elapsed_ms()
-            elif await _is_set_within(watch.changed, (HEARTBEAT_MS - silent_ms) / 1_000):
-                await asyncio.sleep(COALESCE_S)
+            else:
+                await watch.wait((HEARTBEAT_MS - silent_ms) / 1_000)
         raise RequestError("SHUTTING_DOWN", "this node is stopping; resume on another node")
 
     async def _next_changes(self, watch: _Watch) -> _Frames:
@@ -129,7 +186,10 @@ class RunWatches:
         state = self._replica.state
         pace = self._slices.begin()
         until = state.index
-        piece = state.feed.changed_after(watch.revision, PIECE_RUNS)
+        if watch.runs:
+            piece: list[str] | None = self._take_unsent(watch)
+        else:
+            piece = state.feed.changed_after(watch.revision, PIECE_RUNS)
         if piece is None:
             piece, until = await self._changed_before_feed(watch, pace)
         if not piece:
@@ -161,6 +221,13 @@ class RunWatches:
         if frame.runs:
             frame.revision = watch.revision
             yield frame
+
+    def _take_unsent(self, watch: _Watch) -> list[str]:
+        """Returns the named runs that changed after the watch's revision, oldest change first."""
+        stored = filter(None, map(self._replica.state.runs.get, watch.unsent))
+        changed = sorted((run.revision, run.name) for run in stored)
+        watch.unsent.clear()
+        return [name for revision, name in changed if revision > watch.revision]
 
     async def _changed_before_feed(self, watch: _Watch, pace: Slice) -> tuple[list[str], int]:
         """Returns the next batch of changed runs for a watch that is too far behind for the feed.
@@ -196,17 +263,41 @@ class _Watch:
     parent: Parent
     filter: RunFilter
     revision: int
-    changed: asyncio.Event
+    runs: frozenset[str]  # if not empty, the names of the only runs to send
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+    unsent: set[str] = field(default_factory=set)  # with `runs`: those that may have changed
     # For a watch whose revision is older than `state.feed`: the runs still to send, by the revision
     # of their last change, oldest first.
     backlog: deque[tuple[int, list[str]]] = field(default_factory=deque)
     backlog_until: int = 0
 
+    def note(self, names: Iterable[str]) -> None:
+        self.unsent.update(names)
+        self.changed.set()
 
-async def _is_set_within(event: asyncio.Event, timeout: float) -> bool:
-    try:
-        async with asyncio.timeout(timeout):
-            await event.wait()
-    except TimeoutError:
-        return False
-    return True
+    async def wait(self, timeout_s: float) -> None:
+        """Waits until there may be changes to send, or the time has passed."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self.changed.wait()
+        except TimeoutError:
+            return
+        if not self.runs:
+            await asyncio.sleep(COALESCE_S)
+
+
+type _Index = dict[str, set[_Watch]]  # by the name of a run
+
+
+def _admit_runs(names: Sequence[str], parent: Parent, faults: Violations) -> frozenset[str]:
+    """The caller's role is checked for the parent, so every run must belong to it."""
+    if len(names) > WATCHED_RUNS_MAX:
+        faults.expected("runs", f"{len(names)} names", f"at most {WATCHED_RUNS_MAX}")
+        return frozenset()
+    for at, name in enumerate(names):
+        if not admission.run_name(name, f"runs[{at}]", faults):
+            break
+        if name.rpartition("/")[0] != parent.job:
+            faults.expected(f"runs[{at}]", name, "the full name of a run of the job in parent")
+            break
+    return frozenset(names)
