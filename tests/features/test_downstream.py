@@ -297,6 +297,35 @@ async def test_a_follower_that_is_evicted_after_such_an_edit_is_not_forgotten(sh
         await shop.assert_unknown(run, "no longer kept")
 
 
+@pytest.mark.parametrize("is_scan_archived", [False, True])
+@either_way
+async def test_a_follower_that_is_deleted_after_such_an_edit_is_no_success(
+    shop, has_archive, is_scan_archived
+):
+    await shop.create("scan", keep_runs=1 if has_archive and is_scan_archived else 10)
+    await shop.create("convert", after=["scan"])
+    shop.failing.add("convert")
+    run = await shop.ran("scan")
+    await shop.create("convert")
+    await shop.client.delete_job("convert")
+    await shop.ran("scan")
+    assert shop.started == ["scan", "convert", "scan"]
+    await shop.assert_unknown(run, "default/convert")
+
+
+async def test_the_followers_of_an_earlier_end_are_no_steps_after_a_retry(shop):
+    await shop.create("scan")
+    await shop.create("alert", after=[After("scan", "FAILURE")])
+    shop.failing.add("scan")
+    run = await shop.ran("scan")
+    await shop.create("alert")
+    await shop.client.delete_job("alert")
+    shop.failing.clear()
+    await shop.client.retry_runs([run.name])
+    assert await shop.outcome(run) == "scan SUCCEEDED"
+    assert shop.started == ["scan", "alert", "scan"]
+
+
 async def test_an_edit_that_adds_after_later_adds_no_step(shop):
     await shop.create("scan")
     await shop.create("convert")

@@ -1,8 +1,9 @@
 """Finds the runs that the end of a run has started through `after`.
 
-Nothing links a run to its followers, and either can be evicted. So a follower that is not found
-proves nothing: its job must also be shown not to have followed that end. The job's definition at
-that time shows it. If that is no longer stored, as after a deletion, the follower is unknown.
+A run names the jobs that its end has started, but not their runs, which can be evicted. It names
+none if it ended before schema 14, nor a job that missed its end and gets a run from a repair. So a
+follower that is not found proves nothing: its job must also be shown not to have followed that end.
+The job's definition at that time shows it. If that is no longer stored, the follower is unknown.
 
 Only jobs of the run's own namespace count, because a caller may not be allowed to see others.
 """
@@ -62,19 +63,20 @@ class Followers:
         if run.end_time_ms is None or run.origin.child or not on_end.has_followers(run):
             return []
         end, found = _end_of(run, run.end_time_ms), []
-        for job in await self._candidates(run.job):
+        for job in await self._candidates(run):
             found += await self._of_job(job, end)
             await self._archive.pace.pause_if_expired()
         return found
 
-    async def _candidates(self, upstream: str) -> list[str]:
-        """The jobs that follow a job, or that did so before an edit or their deletion."""
+    async def _candidates(self, run: Run) -> list[str]:
+        """The jobs that follow a run's job, or that did so before an edit or their deletion."""
         if self._ever_followed is None:
             self._ever_followed = defaultdict(set)
             async for links in self._archive.pace.parts(_links(self._state, self._namespace)):
                 for followed, job in links:
                     self._ever_followed[followed].add(job)
-        jobs = self._ever_followed[upstream].union(self._state.dependants.get(upstream, ()))
+        current = self._state.dependants.get(run.job, ())
+        jobs = self._ever_followed[run.job].union(current, run.stage.followed_by)
         return sorted(job for job in jobs if namespace_of(job) == self._namespace)
 
     async def _of_job(self, name: str, end: _End) -> list[Follower]:
@@ -147,6 +149,8 @@ def _links(state: State, namespace: str) -> Iterator[tuple[str, str]]:
 
 def _has_followed(state: State, name: str, end: _End) -> bool | None:
     """Whether a job's definition at the time followed an end. None if that is unknown."""
+    if name in end.run.stage.followed_by:
+        return True
     if _was_deleted_since(state, name, end):
         return None
     job = state.job(name)
