@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from tests.client.test_trigger_stream import Script
 from tocsin.v1 import job_pb2
 
 APP = """
@@ -61,6 +62,40 @@ async def test_a_child_forked_after_a_call_exits_cleanly(folder):
         subprocess.run, [sys.executable, "-c", FORKS], cwd=folder, capture_output=True, timeout=60
     )
     assert (done.returncode, done.stderr) == (0, b"")
+
+
+STREAMS_AND_FORKS = """
+import gc, os, signal, sys, tocsin, warnings
+from tocsin.client import _trigger_stream
+warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
+_trigger_stream.RECENT_S = 3600
+client = tocsin.Client([sys.argv[1]])
+client.trigger("report", request_id="first")
+for number in range(3):
+    client.trigger("report", request_id=f"parent-{number}")
+    if not (pid := os.fork()):
+        signal.alarm(10)
+        for _ in range(2):
+            try:
+                client.trigger("report", request_id="child")
+                sys.exit(1)
+            except tocsin.ConfigError:
+                gc.collect()
+        sys.exit(0)
+    assert os.waitpid(pid, 0)[1] == 0
+client.trigger("report", request_id="last")
+"""
+
+
+async def test_a_child_leaves_its_parents_trigger_stream_alone(kit):
+    node = await kit.node()
+    script = Script(node)
+    script.release.set()
+    command = [sys.executable, "-c", STREAMS_AND_FORKS, node.address]
+    done = await asyncio.to_thread(subprocess.run, command, capture_output=True, timeout=60)
+    assert (done.returncode, done.stderr) == (0, b"")
+    assert script.calls == ["first"]
+    assert script.streamed == [["parent-0"], ["parent-1"], ["parent-2"], ["last"]]
 
 
 def get(address):

@@ -1,6 +1,7 @@
-"""Triggers that are outstanding together: one stream, and each answered as if it were alone."""
+"""Frequent and concurrent triggers share one stream, and each is answered as if it were alone."""
 
 import asyncio
+import contextvars
 import dataclasses
 import threading
 from collections.abc import AsyncIterator
@@ -15,7 +16,8 @@ from google.rpc import error_details_pb2, status_pb2
 
 import tocsin
 from tocsin import Job, OverlapPolicy
-from tocsin._transport import retry
+from tocsin._transport import link, retry
+from tocsin.client import _trigger_stream
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2, run_pb2
 
@@ -102,7 +104,7 @@ async def together(
     return found
 
 
-async def test_each_has_its_own_outcome_and_they_travel_together(kit: Any) -> None:
+async def test_each_has_its_own_outcome_and_they_travel_together(kit, monkeypatch):
     node = await kit.node()
     script = Script(node)
 
@@ -120,8 +122,120 @@ async def test_each_has_its_own_outcome_and_they_travel_together(kit: Any) -> No
         assert script.calls == ["first"]
         assert sorted(chain(*script.streamed)) == sorted(ids)
         assert len(script.streamed) <= 4
-        assert await outcome(client, "alone") == "alone"
-        assert script.calls == ["first", "alone"]  # a lone one needs no stream
+        monkeypatch.setattr(_trigger_stream, "RECENT_S", 0)
+        assert await outcome(client, "rare") == "rare"
+        assert script.calls == ["first", "rare"]
+
+
+@pytest.fixture
+async def looping(kit, monkeypatch):
+    """A node, its script, and a client whose next trigger is a frequent one."""
+    monkeypatch.setattr(_trigger_stream, "RECENT_S", 3600)
+    monkeypatch.setattr(_trigger_stream, "CHECK_EVERY_S", 0.005)
+    node = await kit.node()
+    script = Script(node)
+    script.release.set()
+    async with tocsin.AsyncClient([node.address]) as client:
+        await outcome(client, "first")
+        yield node, script, client
+
+
+async def test_a_loop_uses_the_stream_and_closes_it_when_it_is_idle(kit, looping, monkeypatch):
+    node, script, client = looping
+    closed = []
+
+    async def noting(requests, context):
+        context.add_done_callback(closed.append)
+        async for response in script.triggers(requests, context):
+            yield response
+
+    node.triggers = noting
+    assert [await outcome(client, each) for each in "abc"] == ["a", "b", "c"]
+    assert (script.calls, script.streamed) == (["first"], [["a"], ["b"], ["c"]])
+    monkeypatch.setattr(_trigger_stream, "IDLE_S", 0)
+    await kit.until(lambda: closed)
+    assert await outcome(client, "d") == "d"
+    assert script.streamed[-1] == ["d"]
+
+
+async def test_only_an_unanswered_trigger_starts_a_search_for_another_leader(
+    kit, looping, monkeypatch
+):
+    node, _, client = looping
+    await outcome(client, "a")
+    monkeypatch.setattr(link, "SUSPECT_AFTER", 0.01)
+    assert await outcome(client, "b") == "b"
+    node.status_calls.clear()
+    await asyncio.sleep(0.1)
+    assert len(node.status_calls) <= 1  # One may have been on its way.
+
+    async def silent(requests, context):
+        await asyncio.Event().wait()
+        yield
+
+    await client.close()
+    await outcome(client, "again")
+    node.triggers = silent
+    node.status_calls.clear()
+    unanswered = asyncio.create_task(outcome(client, "c"))
+    await kit.until(lambda: node.status_calls)
+    await client.close()
+    assert await unanswered == "c"
+
+
+@pytest.mark.parametrize("is_status_lost", [False, True])
+async def test_a_refused_stream_is_tried_again_only_after_a_pause(
+    kit, looping, monkeypatch, is_status_lost
+):
+    node, script, client = looping
+    opened = []
+
+    async def full(requests, context):
+        opened.append(await anext(requests))
+        if is_status_lost:
+            await context.abort(grpc.StatusCode.INTERNAL, "Internal error from Core")
+        await kit.refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "OVERLOADED")
+        yield
+
+    node.triggers = full
+    monkeypatch.setattr(_trigger_stream, "REFUSED_PAUSE_S", 3600)
+    assert await outcome(client, "a") == "a"
+    await kit.until(lambda: client._triggers._batchers[client._pool.endpoints].over)
+    assert [await outcome(client, each) for each in "bc"] == ["b", "c"]
+    assert (script.calls, len(opened)) == (["first", "a", "b", "c"], 1)
+    node.triggers = script.triggers
+    monkeypatch.setattr(_trigger_stream, "REFUSED_PAUSE_S", 0)
+    assert await outcome(client, "d") == "d"
+    assert script.streamed == [["d"]]
+
+
+async def test_a_stream_that_its_node_ends_when_idle_is_replaced(looping):
+    node, script, client = looping
+
+    async def once(requests, context):
+        yield await anext(script.triggers(requests, context))
+
+    node.triggers = once
+    assert [await outcome(client, each) for each in "abc"] == ["a", "b", "c"]
+    assert sorted({*script.calls, *chain(*script.streamed)}) == ["a", "b", "c", "first"]
+    assert len(script.streamed) >= 2
+
+
+async def test_a_stream_keeps_no_context_of_the_trigger_that_opened_it(looping):
+    _, _, client = looping
+    request = contextvars.ContextVar("request")
+    request.set("a web request, with its span")
+    await outcome(client, "a")
+    batcher = client._triggers._batchers[client._pool.endpoints]
+    assert request not in batcher._task.get_context()
+
+
+async def test_a_program_with_a_loop_for_each_trigger_opens_no_stream(looping):
+    node, script, _ = looping
+    client = tocsin.AsyncClient([node.address])
+    for each in "ab":
+        assert await asyncio.to_thread(asyncio.run, outcome(client, each)) == each
+    assert (script.calls, script.streamed) == (["first", "a", "b"], [])
 
 
 async def test_triggers_go_as_calls_while_the_node_has_no_room_for_a_stream(kit):

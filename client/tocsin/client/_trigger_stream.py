@@ -1,15 +1,21 @@
-"""Sends concurrent triggers in batches, over one stream to the leader of their shard.
+"""Sends frequent and concurrent triggers over one stream to the leader of their shard.
 
 A separate RPC costs both sides more than creating the run does. The stream opens on demand and
-closes when idle. A trigger whose outcome on the stream is uncertain is retried with `Router.call`
-under the same request ID, which handles every kind of failure.
+closes when idle, because a node has room for only so many. Triggers that wait together share a
+message. A trigger whose outcome on the stream is uncertain is retried with `Router.call` under the
+same request ID, which handles every kind of failure.
+
+A stream outlives the call that has opened it, so it must not keep what belongs to that moment. It
+has no caller's context, and it is replaced when the credentials change.
 """
 
 import asyncio
+import contextvars
+import math
 import time
 from collections import deque
 
-from tocsin._transport import retry
+from tocsin._transport import link, retry
 from tocsin._transport.channel import StreamBroken, open_triggers
 from tocsin._transport.retry import Failure, Retry
 from tocsin.v1 import job_pb2, run_pb2
@@ -21,53 +27,66 @@ SHARE_MIN = 100
 MESSAGE_BYTES = 1024 * 1024  # approximate maximum size of one message
 UNANSWERED_MAX = 4  # maximum messages in flight
 LARGE_BYTES = 256 * 1024  # a larger payload goes in a single call, which gives a clearer error
+RECENT_S = 1.0  # a trigger this soon after another one uses the stream
+IDLE_S = 3.0  # without a trigger, the stream is closed
+CHECK_EVERY_S = 0.25  # for an idle or silent stream
+REFUSED_PAUSE_S = 5.0  # of single calls, after a stream that no node has served
+# A node passes a moved namespace's triggers on, and only a single call's answer names the owner.
+LOCATE_EVERY_S = 10.0
 
 # The outcome of a trigger: its run, its failure, or None if it needs a single call.
 Outcome = run_pb2.Run | Failure | None
 Request = job_pb2.TriggerJobRequest | job_pb2.TriggerJobLaterRequest
 _Pending = tuple[Request, "asyncio.Future[Outcome]"]
+type _Half = asyncio.Task[Failure | None]  # the task that reads a stream, or the one that writes it
 
 
 class Triggers:
-    """Sends a lone trigger as a single call, and concurrent ones on the stream."""
+    """Sends a rare trigger as a single call, and the others on the stream."""
 
     def __init__(self, router: Router) -> None:
         self._router = router
         self._in_flight = 0
         self._batchers: dict[Pool, _Batcher] = {}
+        # A stream ends with its loop, so it would not pay in a program with a loop for each call.
+        self._last_loop: asyncio.AbstractEventLoop | None = None
+        self._last_time = -math.inf  # when a trigger last succeeded, by that loop's clock
 
     async def trigger(self, request: Request, *, within: float) -> run_pb2.Run:
         """Triggers a job and returns its run. Raises the errors of `Router.call`."""
-        since = time.monotonic()
+        since, loop = time.monotonic(), asyncio.get_running_loop()
+        is_recent = loop is self._last_loop and loop.time() - self._last_time < RECENT_S
         outcome: Outcome = None
         self._in_flight += 1
         try:
-            if self._in_flight > 1 and self._may_stream(request):
+            if (is_recent or self._in_flight > 1) and self._may_stream(request):
                 await self._router.locate(request, within)
-                pool = self._router.for_request(request)
-                batcher = self._batcher_for(pool, asyncio.get_running_loop())
-                outcome = await batcher.ask(request, within - (time.monotonic() - since))
-            if isinstance(outcome, run_pb2.Run):
-                return outcome
-            if isinstance(request, job_pb2.TriggerJobLaterRequest):
-                later = await self._router.call(
-                    lambda s: s.jobs.TriggerJobLater,
-                    request,
-                    within=within,
-                    since=since,
-                    failed=outcome,
-                )
-                return later.run
-            response = await self._router.call(
-                lambda s: s.jobs.TriggerJob, request, within=within, since=since, failed=outcome
-            )
-            return response.run
+                if batcher := self._batcher_for(self._router.for_request(request), loop):
+                    outcome = await batcher.ask(request, within - (time.monotonic() - since))
+            if not isinstance(outcome, run_pb2.Run):
+                outcome = await self._call(request, within=within, since=since, failed=outcome)
         finally:
             self._in_flight -= 1
+        self._last_loop, self._last_time = loop, loop.time()
+        return outcome
+
+    async def _call(
+        self, request: Request, *, within: float, since: float, failed: Failure | None
+    ) -> run_pb2.Run:
+        if isinstance(request, job_pb2.TriggerJobLaterRequest):
+            later = await self._router.call(
+                lambda s: s.jobs.TriggerJobLater, request, within=within, since=since, failed=failed
+            )
+            return later.run
+        response = await self._router.call(
+            lambda s: s.jobs.TriggerJob, request, within=within, since=since, failed=failed
+        )
+        return response.run
 
     async def close(self) -> None:
         """Closes the streams. Their pending triggers continue as single calls."""
         batchers, self._batchers = self._batchers, {}
+        self._last_loop = None
         for batcher in batchers.values():
             if batcher.loop is asyncio.get_running_loop():
                 await batcher.close()
@@ -81,10 +100,15 @@ class Triggers:
             return False
         return request.ByteSize() <= LARGE_BYTES and self._router.caller.begins(request.request_id)
 
-    def _batcher_for(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> _Batcher:
+    def _batcher_for(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> _Batcher | None:
+        """None during the pause after a refusal."""
         batcher = self._batchers.get(pool)
-        if batcher is None or batcher.over or batcher.loop is not loop:
-            batcher = self._batchers[pool] = _Batcher(self._router, pool, loop)
+        if batcher is not None and batcher.loop is loop:
+            if not batcher.over:
+                return batcher
+            if loop.time() < batcher.refused_time + REFUSED_PAUSE_S:
+                return None
+        batcher = self._batchers[pool] = _Batcher(self._router, pool, loop)
         return batcher
 
 
@@ -94,6 +118,7 @@ class _Batcher:
     def __init__(self, router: Router, pool: Pool, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self.over = False
+        self.refused_time = -math.inf  # when it ended, if its last stream was never answered
         self._router = router
         self._pool = pool
         self._queue: deque[_Pending] = deque()
@@ -101,14 +126,18 @@ class _Batcher:
         self._seq = 0
         self._answered = False  # the current stream has had a response
         self._heard_time = 0.0  # the last response, or the first send after an idle period
+        self._located_time = loop.time()
         self._wake = asyncio.Event()
         self._retry = Retry()
-        self._task = loop.create_task(self._run())
+        self._task = loop.create_task(self._run(), context=contextvars.Context())
 
     async def ask(self, request: Request, within: float) -> Outcome:
         answer: asyncio.Future[Outcome] = self.loop.create_future()
         self._queue.append((request, answer))
         self._wake.set()
+        if self._heard_time - self._located_time > LOCATE_EVERY_S:
+            self._located_time = self._heard_time
+            self._router.doubt(request)
         timer = self.loop.call_later(within, self._expire, answer)
         try:
             return await answer
@@ -129,10 +158,14 @@ class _Batcher:
     async def _run(self) -> None:
         avoid: str | None = None
         try:
-            while True:
+            # It ends once every caller has its outcome, has given up, or has gone to another shard.
+            while not all(answer.done() for _, answer in self._queue):
                 failure = await self._serve(await self._pool.choose(avoid))
                 if failure is None:
-                    return
+                    avoid = None
+                    continue
+                # The reason is no guide, because gRPC can lose the status of a quick refusal.
+                self.refused_time = -math.inf if self._answered else self.loop.time()
                 if failure.reason == "OVERLOADED":
                     return  # the node is overloaded, but may still accept single calls
                 again = self._retry.next(failure)
@@ -140,8 +173,6 @@ class _Batcher:
                     return  # single calls will get the same error and raise it
                 avoid = self._pool.take_hint(failure, again)
                 await self._pause(again.pause)
-                if all(answer.done() for _, answer in self._queue):
-                    return  # every caller has given up, or has gone to another shard
         finally:
             self.over = True
             for _, answer in self._queue:
@@ -161,45 +192,72 @@ class _Batcher:
                     _settle(answer, None)
 
     async def _serve(self, node: str) -> Failure | None:
-        """Uses a stream to one node until it ends. Returns its failure, or None if it was idle."""
+        """Uses a stream to one node until it ends. Returns its failure, if it had one."""
         self._answered = False
         self._heard_time = self.loop.time()
+        self.refused_time = -math.inf
         stream = open_triggers(self._pool, node)
+        stream.suspects_silence = False  # It is silent whenever no trigger is outstanding.
         reading = self.loop.create_task(self._read(stream))
+        writing = self.loop.create_task(self._write(stream, reading))
         failure: Failure | None = stream.failure("CANCELLED", "the client was closed")
         try:
-            failure = await self._write(stream, reading)
+            failure = await self._supervise(stream, reading, writing)
         finally:
             stream.cancel()
             reading.cancel()
-            await asyncio.gather(reading, return_exceptions=True)
+            writing.cancel()
+            await asyncio.gather(reading, writing, return_exceptions=True)
             self._hand_back(stream, failure)
         return failure
 
-    async def _write(self, stream: TriggerStream, reading: asyncio.Task[Failure]) -> Failure | None:
-        silent = stream.failure("DEADLINE_EXCEEDED", "the node stopped responding")
-        while not reading.done():
+    async def _supervise(self, stream: TriggerStream, *tasks: _Half) -> Failure | None:
+        """Waits until reading or writing ends, or the stream has been idle or silent for too long.
+
+        It checks by itself, so that a message needs no timer.
+        """
+        while True:
+            check_time = self.loop.time() + CHECK_EVERY_S
+            await asyncio.wait(tasks, timeout=CHECK_EVERY_S, return_when=asyncio.FIRST_COMPLETED)
+            if ended := next((task for task in tasks if task.done()), None):
+                return ended.result()
+            silent_s = self.loop.time() - self._heard_time
+            if not self._sent:
+                if silent_s >= IDLE_S and not self._queue:
+                    return None
+            elif silent_s >= retry.TRY_TIMEOUT and not stream.reaches_live_leader():
+                return stream.failure("DEADLINE_EXCEEDED", "the node stopped responding")
+            elif silent_s >= link.SUSPECT_AFTER and self.loop.time() - check_time <= link.OWN_LAG:
+                stream.suspect()
+
+    async def _write(self, stream: TriggerStream, reading: _Half) -> Failure | None:
+        """Sends the queued triggers. Returns None if the stream must merely be replaced."""
+        while True:
+            while not self._queue:
+                await self._woken()
             if not self._sent and (reason := stream.unneeded_relay()):
                 return reason
-            if self._queue and (failure := await stream.confirm_schema()):
+            if stream.has_old_credentials():
+                while self._sent:
+                    await self._woken()
+                return None
+            if failure := await stream.confirm_schema():
                 return failure
-            self._wake.clear()
-            message = self._next_message(stream)
+            if reading.done():
+                break
+            if (message := self._next_message(stream)) is None:
+                await self._woken()
+                continue
             try:
-                if message is not None:
-                    async with asyncio.timeout(retry.TRY_TIMEOUT):
-                        await stream.write(message)
-                else:
-                    async with asyncio.timeout_at(self._heard_time + retry.TRY_TIMEOUT):
-                        await self._wake.wait()
-            except TimeoutError:
-                if message is None and self._sent and stream.reaches_live_leader():
-                    self._heard_time = self.loop.time()
-                    continue
-                return silent if self._sent else None
+                await stream.write(message)
             except StreamBroken:
-                break  # the reader gets the cause
-        return await reading
+                break
+        return await reading  # the reader gets the cause
+
+    async def _woken(self) -> None:
+        """Waits for a new trigger or a response."""
+        self._wake.clear()
+        await self._wake.wait()
 
     def _next_message(self, stream: TriggerStream) -> job_pb2.StreamTriggersRequest | None:
         """Batches queued triggers. A new stream sends only one message until it is answered."""
@@ -229,7 +287,7 @@ class _Batcher:
         self._sent[self._seq] = asked
         return message
 
-    async def _read(self, stream: TriggerStream) -> Failure:
+    async def _read(self, stream: TriggerStream) -> Failure | None:
         """Passes results to the waiting callers, and returns the failure that ended the stream."""
         try:
             while (response := await stream.read()) is not None:
@@ -256,11 +314,11 @@ class _Batcher:
                     return elsewhere
                 self._retry.succeeded()
                 self._wake.set()
-            return stream.failure("UNAVAILABLE", "the node ended the stream")
         except StreamBroken as broken:
             return broken.failure
-        finally:
-            self._wake.set()
+        if self._answered and not self._sent:
+            return None  # The node has found the stream idle.
+        return stream.failure("UNAVAILABLE", "the node ended the stream")
 
     def _hand_back(self, stream: TriggerStream, failure: Failure | None) -> None:
         """Requeues unanswered triggers if they certainly had no effect, or else fails them."""

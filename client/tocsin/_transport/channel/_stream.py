@@ -41,6 +41,7 @@ class Stream(Generic[_Req, _Resp]):
         self._relayed = not is_parked and pool.needs_relay(node)
         self._pool = pool
         self.link = pool._link(node)
+        self._credentials = pool._caller.token(), pool._caller.trust()
         relay = ((_RELAY, "1"),) if self._relayed else ()
         self._call = method(self.link.stubs)(metadata=(*pool._call_metadata(), *relay))
         self.link.calls += 1
@@ -114,6 +115,11 @@ class Stream(Generic[_Req, _Resp]):
 
     def reaches_live_leader(self) -> bool:
         return self.link.is_live_leader()
+
+    def has_old_credentials(self) -> bool:
+        """Whether the token or the trusted certificates have changed since the stream opened."""
+        caller = self._pool._caller
+        return self._credentials != (caller.token(), caller.trust())
 
     def unneeded_relay(self) -> Failure | None:
         """The reason to end this stream if it is relayed and the leader has become reachable."""
