@@ -240,7 +240,7 @@ class Server:
         by_name = register_services(self._services, self.shards.service, server)
         routing = self.shards.routing
         routing.local = LocalCalls(by_name, self._router, self.guard, self._queue, routing.checks)
-        self._services.jobs.triggers.router = ShardedTriggers(routing)
+        self._services.jobs.trigger_streams.router = ShardedTriggers(routing)
         self._spanning = Spanning(self.shards, self._services, self.guard, self._queue)
         self.health.register(server)
 

@@ -10,7 +10,7 @@ from tocsin.v1 import job_pb2, worker_pb2
 from tocsin_node.api import relay
 from tocsin_node.api.metadata import RELAY_KEY
 from tocsin_node.service import _sweeps
-from tocsin_node.service.jobs import _triggers
+from tocsin_node.service.jobs import _trigger_streams
 from tocsin_node.service.workers import service as workers
 
 LIMIT = 4
@@ -38,7 +38,7 @@ async def served(opening):
 @pytest.mark.parametrize(
     ("module", "constant", "kind", "open_stream"),
     [
-        (_triggers, "STREAMS_MAX", "trigger_streams", trigger_stream),
+        (_trigger_streams, "STREAMS_MAX", "trigger_streams", trigger_stream),
         (workers, "SESSIONS_MAX", "worker_sessions", session),
         (relay, "RELAYS_MAX", "relayed_streams", session),
     ],

@@ -19,8 +19,8 @@ from tocsin_node.security.provision import secure_in_place
 APP = str(Path(__file__).with_name("streaming_app.py"))
 STEP = 25  # triggers of each producer between two faults
 FEW_STREAMS = """
-from tocsin_node.service.jobs import _triggers
-_triggers.STREAMS_MAX = 2
+from tocsin_node.service.jobs import _trigger_streams
+_trigger_streams.STREAMS_MAX = 2
 """
 
 

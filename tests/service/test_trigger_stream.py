@@ -5,11 +5,20 @@ from typing import Any
 
 import grpc
 
-from tests.support.api import DEADLINE_S, ServerCluster, Stubs, create, refusal, until
+from tests.support.api import (
+    DEADLINE_S,
+    ServerCluster,
+    Stubs,
+    config,
+    create,
+    refusal,
+    running,
+    until,
+)
 from tocsin.v1 import cluster_pb2, job_pb2, run_pb2
 from tocsin_node.core.command import TriggerJob
 from tocsin_node.replica import Replica
-from tocsin_node.service.jobs import _triggers
+from tocsin_node.service.jobs import _trigger_streams, _triggers
 
 Trigger = job_pb2.TriggerJobsRequest.Trigger
 
@@ -125,15 +134,32 @@ async def test_while_many_messages_are_unanswered_no_further_one_is_read(
 
     monkeypatch.setattr(replica, "execute_many", slow)
     stream = stubs.jobs.StreamTriggers()
-    count = 3 * _triggers.UNANSWERED_MAX
+    count = 3 * _trigger_streams.UNANSWERED_MAX
     for seq in range(count):
         await stream.write(message(seq, Trigger(name="report", request_id=f"n{seq}")))
-    await until(lambda: len(begun) == _triggers.UNANSWERED_MAX)
+    await until(lambda: len(begun) == _trigger_streams.UNANSWERED_MAX)
     await stubs.cluster.GetStatus(cluster_pb2.GetStatusRequest())  # the node has had time to read
-    assert len(begun) == _triggers.UNANSWERED_MAX
+    assert len(begun) == _trigger_streams.UNANSWERED_MAX
     go_on.set()
     assert {(await stream.read()).seq for _ in range(count)} == set(range(count))
     stream.cancel()
+
+
+async def test_an_idle_stream_is_ended_and_leaves_its_room_to_another(tmp_path, monkeypatch):
+    monkeypatch.setattr(_trigger_streams, "STREAMS_MAX", 1)
+    async with running(config(tmp_path)) as cluster:
+        stubs = cluster.stubs["n1"]
+        await create(stubs)
+        for name in "ab":
+            monkeypatch.setattr(_trigger_streams, "IDLE_MAX_S", 3600)
+            stream = stubs.jobs.StreamTriggers(timeout=DEADLINE_S)
+            await stream.write(message(1, Trigger(name="report", request_id=name)))
+            assert said(await stream.read()) == [f"default/report/manual-{name}"]
+            monkeypatch.setattr(_trigger_streams, "IDLE_MAX_S", 0.05)
+            await stream.write(message(2, Trigger(name="report", request_id=name)))
+            while await stream.read() is not grpc.aio.EOF:
+                pass
+            assert await stream.code() is grpc.StatusCode.OK
 
 
 async def test_a_node_that_stops_answers_what_it_has_and_ends_the_stream(

@@ -331,6 +331,7 @@ class JobServiceServicer:
         """Triggers runs continuously over one stream, with a result for each trigger. Only the leader
         serves it; a follower returns UNAVAILABLE (NOT_LEADER) with the leader's address. A trigger
         that is unanswered when the stream ends may have succeeded: retry it with the same request ID.
+        The node ends a stream that has carried no trigger for a minute.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -95,6 +95,7 @@ class JobServiceStub:
     """Triggers runs continuously over one stream, with a result for each trigger. Only the leader
     serves it; a follower returns UNAVAILABLE (NOT_LEADER) with the leader's address. A trigger
     that is unanswered when the stream ends may have succeeded: retry it with the same request ID.
+    The node ends a stream that has carried no trigger for a minute.
     """
     PreviewFireTimes: _grpc.UnaryUnaryMultiCallable[_job_pb2.PreviewFireTimesRequest, _job_pb2.PreviewFireTimesResponse]
     """Returns the next fire times of a job or schedule. Stores nothing."""
@@ -211,6 +212,7 @@ class JobServiceAsyncStub(JobServiceStub):
     """Triggers runs continuously over one stream, with a result for each trigger. Only the leader
     serves it; a follower returns UNAVAILABLE (NOT_LEADER) with the leader's address. A trigger
     that is unanswered when the stream ends may have succeeded: retry it with the same request ID.
+    The node ends a stream that has carried no trigger for a minute.
     """
     PreviewFireTimes: _aio.UnaryUnaryMultiCallable[_job_pb2.PreviewFireTimesRequest, _job_pb2.PreviewFireTimesResponse]  # type: ignore[assignment]
     """Returns the next fire times of a job or schedule. Stores nothing."""
@@ -426,6 +428,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         """Triggers runs continuously over one stream, with a result for each trigger. Only the leader
         serves it; a follower returns UNAVAILABLE (NOT_LEADER) with the leader's address. A trigger
         that is unanswered when the stream ends may have succeeded: retry it with the same request ID.
+        The node ends a stream that has carried no trigger for a minute.
         """
 
     @_abc_1.abstractmethod

@@ -22,6 +22,7 @@ from tocsin_node.service.jobs._handled import HandledWork
 from tocsin_node.service.jobs._keys import GetRun, Keys
 from tocsin_node.service.jobs._losses import LossCounts
 from tocsin_node.service.jobs._repair_undone import UndoneRepairs
+from tocsin_node.service.jobs._trigger_streams import TriggerStreams
 from tocsin_node.service.jobs._triggers import Triggers
 from tocsin_node.service.jobs.preview import JobPreview
 from tocsin_node.service.jobs.reads import JobReads
@@ -95,8 +96,9 @@ class JobService:
         self.TriggerJob = triggers.TriggerJob
         self.TriggerJobLater = triggers.TriggerJobLater
         self.TriggerJobs = triggers.TriggerJobs
-        self.StreamTriggers = triggers.StreamTriggers
-        self.close = triggers.close
+        self.trigger_streams = streams = TriggerStreams(replica, triggers)
+        self.StreamTriggers = streams.StreamTriggers
+        self.close = streams.close
 
         definitions = Definitions(replica, open_archive)
         self.ListJobChanges = definitions.ListJobChanges
