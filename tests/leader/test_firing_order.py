@@ -14,7 +14,12 @@ from tocsin_node.core import command as c
 from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.core.model import EventKind, Notify, Overlap, RetryPolicy, Schedule, ScheduleKind
 from tocsin_node.leader import ticker
-from tocsin_node.leader.firing_order import GATHER_ABOVE, WAVE_TURN, FiringOrder
+from tocsin_node.leader.firing_order import (
+    GATHER_ABOVE,
+    GROUP_MS,
+    WAVE_TURN,
+    FiringOrder,
+)
 from tocsin_node.runtime.gathering import GATHER_MS
 
 DUE_MS = T0_MS + 60_000
@@ -167,39 +172,89 @@ async def test_a_newcomer_does_not_wait_for_a_whole_round_of_busy_namespaces() -
         assert await worker.take_runs(1) == [run]
 
 
-@pytest.mark.parametrize(("count", "late_ms"), [(GATHER_ABOVE, 1), (5 * GATHER_ABOVE, GATHER_MS)])
+def delays_ms(node: Node) -> list[int]:
+    fires = node.engine.applied(c.Fire)
+    return [stamp_ms - fire.decisions[0].due_time_ms for stamp_ms, fire, _ in fires]
+
+
+@pytest.mark.parametrize(
+    ("count", "groups", "late_ms"), [(28, 4, GROUP_MS), (200, 6, GROUP_MS), (1_500, 20, GATHER_MS)]
+)
 @virtual
-async def test_jittered_jobs_fire_together_only_in_a_busy_second_and_never_early(
-    count, late_ms
-) -> None:
+async def test_jittered_jobs_fire_together_and_never_early(count, groups, late_ms) -> None:
     async with Node() as node:
         for number in range(count):
             await node.create(f"a/j{number}", jitter_ms=999, **at())
         await asyncio.sleep(62)
-    fires = node.engine.applied(c.Fire)
-    delays_ms = [stamp_ms - fire.decisions[0].due_time_ms for stamp_ms, fire, _ in fires]
-    assert len(fires) == count
-    assert 0 <= min(delays_ms) <= max(delays_ms) <= late_ms
-    if count > GATHER_ABOVE:
-        assert len({stamp_ms for stamp_ms, _, _ in fires}) <= 1_000 // GATHER_MS + 1
+    assert len(delays_ms(node)) == count
+    assert 0 == min(delays_ms(node)) < max(delays_ms(node)) <= late_ms
+    stamps_ms = {stamp_ms for stamp_ms, _, _ in node.engine.applied(c.Fire)}
+    assert len(stamps_ms - {DUE_MS}) <= groups
+
+
+@virtual
+async def test_a_jittered_job_waits_only_if_another_is_due_soon_after_it() -> None:
+    async with Node() as node:
+        for number in range(10):
+            await node.create(f"a/j{number}", jitter_ms=999, **at(DUE_MS + 2_000 * number))
+        await asyncio.sleep(90)
+    assert delays_ms(node) == [0] * 10
+
+
+@pytest.mark.parametrize("grace_ms", [0, 100])
+@virtual
+async def test_waiting_for_other_jobs_causes_no_misfire(grace_ms) -> None:
+    async with Node() as node:
+        for number in range(28):
+            own = {"misfire_grace_ms": grace_ms} if number % 4 == 0 else {}
+            await node.create(f"a/j{number}", jitter_ms=999, **own, **at())
+        await asyncio.sleep(62)
+    late = [fire.decisions[0].late for _, fire, _ in node.engine.applied(c.Fire)]
+    assert late == [False] * 28
+
+
+@virtual
+async def test_a_job_that_is_added_while_others_wait_delays_none_beyond_the_limit() -> None:
+    async with Node() as node:
+        await asyncio.sleep(59.9)
+        for number in range(90):
+            await node.create(f"a/j{number}", jitter_ms=999, **at())
+            await asyncio.sleep(0.001)
+        await asyncio.sleep(2)
+    assert len(delays_ms(node)) == 90
+    assert 0 <= min(delays_ms(node)) <= max(delays_ms(node)) <= GROUP_MS
+
+
+@virtual
+async def test_a_group_of_jittered_jobs_is_granted_in_the_entry_that_fires_it() -> None:
+    async with Node() as node:
+        for number in range(28):
+            await node.create(f"a/j{number}", jitter_ms=999, **at())
+        worker = node.worker(slots=28)
+        await worker.greet()
+        before = len(node.engine.log)
+        await asyncio.sleep(59)
+        await worker.take_runs(28)
+        assert len(node.engine.log) - before == 4
 
 
 @pytest.mark.parametrize("busy", [False, True])
 @virtual
-async def test_a_report_waits_for_the_next_fires_only_in_a_busy_second(busy) -> None:
+async def test_a_report_waits_for_a_shared_entry_only_in_a_busy_second(busy) -> None:
     async with Node() as node:
         for number in range(5 * GATHER_ABOVE if busy else 20):
             await node.create(f"a/j{number}", jitter_ms=999, queue="other", **at())
         await node.create()
         worker = node.worker()
         await worker.greet()
-        await asyncio.sleep((DUE_MS + 110 - node.replica.clock.now_ms()) / 1_000)
+        await asyncio.sleep((DUE_MS + 310 - node.replica.clock.now_ms()) / 1_000)
         await node.trigger()
         (item,) = await worker.take()
         sent_ms = node.replica.clock.now_ms()
         await worker.succeed(item.lease)
     ((stamp_ms, _, _),) = node.engine.applied(c.Complete)
-    assert stamp_ms == (DUE_MS + 3 * GATHER_MS if busy else sent_ms)
+    fire_stamps_ms = [each for each, _, _ in node.engine.applied(c.Fire) if each > sent_ms]
+    assert stamp_ms == (min([*fire_stamps_ms, sent_ms + GATHER_MS]) if busy else sent_ms)
 
 
 @virtual
@@ -247,7 +302,7 @@ def test_every_job_comes_out_once_when_due_and_no_wave_starves(seed) -> None:
         for _ in range(most):
             if (name := order.pop()) is None:
                 assert (order.next_ms() or now_ms + 1) > now_ms
-                assert all(popped[each] or ms > now_ms - GATHER_MS for each, ms in due.items())
+                assert all(popped[each] or ms > now_ms - GROUP_MS for each, ms in due.items())
                 return
             assert due[name] <= now_ms
             popped[name] += 1

@@ -14,6 +14,7 @@ from tocsin_node.core.model import Job, Misfire, Outcome, Overlap, Schedule, Sch
 from tocsin_node.core.result import Applied, Reason, Rejected
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.leader import ticker
+from tocsin_node.leader.firing_order import GROUP_MS
 from tocsin_node.leader.ticker import Ticker
 from tocsin_node.planning import planner
 
@@ -51,7 +52,7 @@ async def test_jitter_delays_within_the_second_too() -> None:
         for stamp_ms, fire, _ in fires:
             due_ms = fire.decisions[0].due_time_ms
             assert due_ms >= fire.decisions[0].occurrence_ms
-            assert 0 <= stamp_ms - due_ms <= 1
+            assert 0 <= stamp_ms - due_ms <= GROUP_MS
         assert len({stamp_ms for stamp_ms, _, _ in fires}) > 10
 
 

@@ -5,6 +5,10 @@ the whole herd of an earlier second. Within a wave, each namespace first fires o
 higher priorities go first, and namespaces take turns. Within a namespace and priority, queues take
 turns, and the jobs that are soonest due again go first. Every wave is finite, so no job starves.
 
+Jitter makes jobs due between whole seconds, each at its own instant, and a log entry for each would
+cost far more than the runs. Such a job therefore waits for those that are due just after it, and
+they fire together when the last of them is due. A job with no such neighbour does not wait.
+
 The order holds job names and is only a hint: a name may repeat or be outdated, so the caller checks
 each against the state. The order is not replicated.
 """
@@ -21,8 +25,12 @@ PRIORITIES = 10
 RARITY_MAX = 64  # of a job that is due for the last time
 # After this many jobs that came due in one second have fired, those of another second get a turn.
 WAVE_TURN = 50
-# If more jobs with jitter than this are due in one second, they fire in batches at multiples of
-# GATHER_MS ("gathering"), instead of each at its exact due time. That takes fewer log entries.
+GROUP_MS = 250  # the longest that a job with jitter waits for others
+# After GATHER_MS, a group of this size waits no longer. It is then still granted in the entry that
+# fires it, even if a few more jobs come due before the ticker wakes.
+GROUP_JOBS = 40
+# If more jobs with jitter than this are due in one second, workers' reports and retries wait
+# briefly for a shared log entry; see runtime/gathering.py.
 GATHER_ABOVE = 200
 
 
@@ -113,8 +121,7 @@ class FiringOrder:
         priority_of: returns the effective priority, given a namespace and a job's own priority.
 
     Attributes:
-        gathers_until_ms: the end of the latest second in which so many jobs were due that they were
-            fired in batches; see `GATHER_ABOVE`.
+        gathers_until_ms: the end of the latest second in which over `GATHER_ABOVE` jobs were due.
     """
 
     def __init__(self, priority_of: Callable[[str, int], int]) -> None:
@@ -123,9 +130,10 @@ class FiringOrder:
         self._future: list[int] = []  # heap of the seconds in `_waves` that are not due yet
         self._rotation: deque[int] = deque()  # the seconds in `_waves` that are due, taking turns
         self._turn_left = WAVE_TURN
-        # Jobs that are due between whole seconds, as a heap of (due time, name, namespace,
-        # priority, queue, rarity). Each moves to `_waves` when it is due.
-        self._jittered: list[tuple[int, str, str, int, str, int]] = []
+        # Jobs that are due between whole seconds, as a heap of (due time, latest time to fire,
+        # name, namespace, priority, queue, rarity). They move to `_waves` in groups.
+        self._jittered: list[tuple[int, int, str, str, int, str, int]] = []
+        self._group_ms: int | None = None  # caches `_next_group_ms`
         # How many jobs were added to `_jittered` for each second, including those already taken
         # out.
         self._jittered_counts: dict[int, int] = {}
@@ -144,7 +152,11 @@ class FiringOrder:
             entry = name, namespace, priority, job.template.queue, _rarity(job)
             second = max(due_ms, now_ms) // SECOND_MS
             if due_ms > now_ms and due_ms % SECOND_MS:
-                heappush(self._jittered, (due_ms, *entry))
+                # The wait must not turn the occurrence into a misfire.
+                wait_ms = min(GROUP_MS, job.template.misfire_grace_ms // 4)
+                heappush(self._jittered, (due_ms, due_ms + wait_ms, *entry))
+                if self._group_ms is not None and due_ms <= self._group_ms + GROUP_MS:
+                    self._group_ms = None
                 counts[second] = counts.get(second, 0) + 1
             else:
                 (self._waves.get(second) or self._new_wave(second)).add(*entry)
@@ -157,21 +169,34 @@ class FiringOrder:
     def advance(self, now_ms: int) -> None:
         """Makes the jobs that are due at an instant available to `pop`."""
         jittered, second = self._jittered, now_ms // SECOND_MS
-        until_ms = now_ms
-        if self._gathers(second):
-            until_ms -= now_ms % GATHER_MS
+        if self._jittered_counts.get(second, 0) > GATHER_ABOVE:
             self.gathers_until_ms = (second + 1) * SECOND_MS
-        while jittered and jittered[0][0] <= until_ms:
-            item = heappop(jittered)
-            own = item[0] // SECOND_MS
-            (self._waves.get(own) or self._new_wave(own)).add(*item[1:])
+        if jittered and self._next_group_ms() <= now_ms:
+            self._group_ms = None
+            while jittered and jittered[0][0] <= now_ms:
+                item = heappop(jittered)
+                own = item[0] // SECOND_MS
+                (self._waves.get(own) or self._new_wave(own)).add(*item[2:])
         while self._future and self._future[0] <= second:
             self._rotation.append(heappop(self._future))
         for past in [each for each in self._jittered_counts if each < second]:
             del self._jittered_counts[past]
 
-    def _gathers(self, second: int) -> bool:
-        return self._jittered_counts.get(second, 0) > GATHER_ABOVE
+    def _next_group_ms(self) -> int:
+        """The due time of the last job that all jobs before it in `_jittered` may wait for."""
+        if self._group_ms is None:
+            jittered = self._jittered
+            group = [heappop(jittered)]
+            first_ms, latest_ms = group[0][:2]
+            while jittered and jittered[0][0] <= latest_ms:
+                group.append(heappop(jittered))
+                latest_ms = min(latest_ms, group[-1][1])
+                if len(group) == GROUP_JOBS:
+                    latest_ms = min(latest_ms, first_ms + GATHER_MS)
+            for item in group:
+                heappush(jittered, item)
+            self._group_ms = group[-1][0]
+        return self._group_ms
 
     def pop(self) -> str | None:
         """The name of the next job to fire; None if none is due."""
@@ -193,8 +218,5 @@ class FiringOrder:
         """When `advance` must next be called for a job that comes due; None if there is none."""
         times = [self._future[0] * SECOND_MS] if self._future else []
         if self._jittered:
-            due_ms = self._jittered[0][0]
-            times.append(
-                due_ms + (-due_ms % GATHER_MS if self._gathers(due_ms // SECOND_MS) else 0)
-            )
+            times.append(self._next_group_ms())
         return min(times, default=None)

@@ -7,7 +7,7 @@ small entry costs every node as much as several runs do.
 import asyncio
 from collections.abc import Callable
 
-GATHER_MS = 50  # the longest that a fire or a report waits for a batch
+GATHER_MS = 50  # the longest that a retry or a report waits for a batch
 REFILL_MS = 2  # the longest that a report waits for the grant that follows it
 
 
