@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.leader import JOB, Node, virtual
 from tocsin.workers.http_payload import HttpPayload
+from tocsin_node.core import command as c
 from tocsin_node.leader.dispatch import features
 
 URL = "https://example.com/"
@@ -52,9 +53,10 @@ async def test_a_run_waits_for_a_worker_with_the_feature(stored, override):
         new.hello.features.append("http-services")
         await old.greet()
         await asyncio.sleep(1)
-        picker, sessions = node.dispatcher._picker, node.dispatcher.sessions
-        assert picker.pick_ahead(sessions, [(JOB, f"{JOB}/manual-1", override)]) == []
-        run = await node.trigger(payload=override)
+        trigger = c.TriggerJob(node.request(), JOB, override)
+        (made,) = await node.dispatcher.execute_many([trigger])
+        run = made.value.name
+        assert not node.engine.applied(c.Grant)
         await asyncio.sleep(1)
         assert node.dispatcher.explain(node.run(run)).endswith(
             "supports http-services; upgrade one"

@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.leader import JOB, Node, virtual
 from tocsin.workers.shell_payload import ShellPayload
+from tocsin_node.core import command as c
 from tocsin_node.leader.dispatch import features
 
 SCRIPT = "#!/bin/bash\ntrue"
@@ -37,9 +38,10 @@ async def test_a_script_waits_for_a_worker_with_the_feature():
         new.hello.features.append("scripts")
         await old.greet()
         await asyncio.sleep(1)
-        picker, sessions = node.dispatcher._picker, node.dispatcher.sessions
-        assert picker.pick_ahead(sessions, [(JOB, f"{JOB}/manual-1", None)]) == []
-        run = await node.trigger()
+        trigger = c.TriggerJob(node.request(), JOB, None)
+        (made,) = await node.dispatcher.execute_many([trigger])
+        run = made.value.name
+        assert not node.engine.applied(c.Grant)
         await asyncio.sleep(1)
         assert node.dispatcher.explain(node.run(run)).endswith("supports scripts; upgrade one")
         await new.greet()

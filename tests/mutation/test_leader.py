@@ -23,6 +23,7 @@ from tests.worker import test_lease
 from tocsin.worker._lease import LeaseTable
 from tocsin_node.core.rules.pipelines import backfill
 from tocsin_node.fitness import NodeFitness
+from tocsin_node.leader.dispatch.ahead import Ahead
 from tocsin_node.leader.dispatch.capacity import Capacity
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.picking import Picker
@@ -137,14 +138,14 @@ MUTATIONS = (
     ),
     Mutation(
         "a run is given out past one that is ready",
-        Picker._idle_session,
+        Ahead._idle_session,
         "ready.next_queue(offer) is None",
         "True",
         noticed_by=test_ahead.test_no_run_is_given_out_past_one_that_is_ready,
     ),
     Mutation(
         "a herd is given out in the order of its names",
-        Dispatcher._pick_ahead,
+        Dispatcher._may_grant_ahead,
         "> AHEAD_MAX",
         "> 1_000_000",
         noticed_by=test_ahead.test_many_runs_are_given_out_in_their_order,

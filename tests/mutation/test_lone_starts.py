@@ -4,6 +4,7 @@ import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.scheduler_sim import test_crashing_tasks as tests
+from tocsin_node.leader.dispatch.ahead import Ahead
 from tocsin_node.leader.dispatch.lone_starts import LoneStarts, starts_alone
 from tocsin_node.leader.dispatch.picking import Picker
 from tocsin_node.leader.dispatch.placement import Placement
@@ -37,7 +38,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a new trigger does not wait after such a run",
-        Picker._idle_session,
+        Ahead._idle_session,
         "if session.has_lone_start:",
         "if False:",
         seeds(tests.test_a_trigger_waits_for_a_run_that_has_just_started_alone, 20),

@@ -12,18 +12,12 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from operator import attrgetter, countOf
 
-from tocsin_node.core.batch import Fires, Grants, Group, size
-from tocsin_node.core.command import Command, Release, TriggerJob
-from tocsin_node.core.model import (
-    FINAL_STATES,
-    Run,
-    RunProgress,
-    RunState,
-    manual_run_name,
-    utc_name,
-)
+from tocsin_node.core.batch import Grants, Group, size
+from tocsin_node.core.command import Command, Release
+from tocsin_node.core.model import FINAL_STATES, Run, RunProgress, RunState
 from tocsin_node.core.result import HALTED, Applied, Reason, Rejected, Result
-from tocsin_node.leader.dispatch import explain, features, prefetch
+from tocsin_node.leader.dispatch import expected, explain, features, prefetch
+from tocsin_node.leader.dispatch.ahead import Ahead, Choice
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.paces import Paces
 from tocsin_node.leader.dispatch.picking import Picker
@@ -83,6 +77,7 @@ class Dispatcher(LeaderLoop):
         self._leases = leases
         self._placement = Placement(replica)
         self._picker = Picker(replica, self._placement)
+        self._ahead = Ahead(replica, self._placement)
         # Spreads the sending of assignments over several event loop iterations, because one log
         # entry can grant runs to thousands of workers.
         self._assigning = SharedSlice(replica.clock)
@@ -250,6 +245,7 @@ class Dispatcher(LeaderLoop):
     def _on_stop(self) -> None:
         self._placement, self._inherited = Placement(self._replica), None
         self._picker = Picker(self._replica, self._placement)
+        self._ahead = Ahead(self._replica, self._placement)
         self.sessions.reset(self._placement.ready)
         self.holders.clear()
         self._replica.gathering.is_crowded = False
@@ -383,12 +379,7 @@ class Dispatcher(LeaderLoop):
             results = iter(await self._replica.execute_many(_grants(batches)))
             while unsettled:
                 await self._assigning.admit()
-                # `_settle` stops counting the grants against the worker's free slots, and
-                # `_assign_all` counts them again as sent. An await in between would let those slots
-                # be filled twice.
-                batch = [unsettled.popleft()]
-                self._settle(placement, batch)
-                self._assign_all(batch, results)
+                self._deliver(placement, [unsettled.popleft()], results)
         except DiskFull:  # An alarm reports it. Logging every try would fill the disk further.
             await asyncio.sleep(RETRY_MS / 1_000)
         except RaftError as error:
@@ -412,38 +403,68 @@ class Dispatcher(LeaderLoop):
     ) -> list[Result]:
         """Like `Replica.execute_many`, but also grants the runs that it creates, in the same entry.
 
-        A run that nothing blocks then starts after one Raft commit instead of two. The state
-        machine checks these grants as usual, and a run whose grant is rejected is dispatched like
-        any other.
+        A run that nothing blocks then starts after one Raft commit instead of two; see ahead.py.
         """
-        placement, ahead = self._placement, self._pick_ahead(batch)
-        if not ahead:
-            return await self._replica.execute_many(batch, timeout=timeout, reserved=reserved)
-        everything = [*batch, *_grants(ahead)]
+        placement, ahead, asked = self._placement, self._ahead, sum(map(size, batch))
+        if self._may_grant_ahead(asked):
+            choice = ahead.for_new_runs(self.sessions, batch)
+        else:
+            choice = ahead.leave(batch)
+        batches = self._batches_of(choice)
         try:
             results = await self._replica.execute_many(
-                everything, timeout=timeout, reserved=reserved
+                [*batch, *_grants(batches)], timeout=timeout, reserved=reserved
             )
         finally:
-            self._settle(placement, ahead)
-        asked = sum(map(size, batch))
-        self._assign_all(ahead, results[asked:])
+            ahead.end(choice)
+            self._settle(placement, batches)
+        self._assign_all(batches, results[asked:])
         return results[:asked]
 
-    def _pick_ahead(self, making: Sequence[Command | Group]) -> list[Batch]:
-        """Chooses workers for the runs that the commands in `making` will create, if they are few.
+    async def execute_reports(self, reports: Sequence[Command | Group]) -> list[Result]:
+        """As `execute_many`, for workers' reports and the runs that wait for these successes."""
+        placement, ahead, state = self._placement, self._ahead, self._replica.state
+        asked = sum(map(size, reports))
+        ending = expected.succeeding(state, reports) if asked <= AHEAD_MAX else {}
+        follower_count = sum(len(state.dependants.get(run.job, ())) for run in ending.values())
+        if not (ending and self._may_grant_ahead(follower_count)):
+            return await self._replica.execute_many(reports, reserved=True)
+        choice = ahead.for_successes(self.sessions, ending)
+        batches = self._batches_of(choice)
+        try:
+            results = await self._replica.execute_many([*reports, *_grants(batches)], reserved=True)
+        except BaseException:
+            self._settle(placement, batches)
+            raise
+        finally:
+            ahead.end(choice)
+        if batches:
+            # The caller first queues its acknowledgements, which then share the assignments' write.
+            loop = asyncio.get_running_loop()
+            loop.call_soon(self._deliver, placement, batches, results[asked:])
+        return results[:asked]
 
-        Many runs at once are left to the normal dispatch, which orders them by priority.
-        """
-        if not self.sessions or self._inherited is not None or sum(map(size, making)) > AHEAD_MAX:
-            return []
+    def _may_grant_ahead(self, run_count: int) -> bool:
+        """Whether a proposal may grant its runs. Many are left to `Picker`, which is faster."""
+        if run_count > AHEAD_MAX or not self.sessions or self._inherited is not None:
+            return False
         if self.sessions.avoided:  # The loop may not have run since the time was up.
             self.sessions.expire_avoided(self._replica.clock.now_ms())
-        batches = self._picker.pick_ahead(self.sessions, _runs_of(making))
+        return True
+
+    def _batches_of(self, choice: Choice) -> list[Batch]:
         if self.permit_time_ms is not None or self._placement.prompts.postponed:
             # Runs may now wait for a rate limit or a prompt, so the loop must recompute its sleep.
             self._wake.set()
-        return batches
+        return list(choice.batches.values())
+
+    def _deliver(
+        self, placement: Placement, batches: list[Batch], results: Iterable[Result]
+    ) -> None:
+        # `_settle` stops counting the grants against the worker's free slots, and `_assign_all`
+        # counts them again as sent. An await in between would let those slots be filled twice.
+        self._settle(placement, batches)
+        self._assign_all(batches, results)
 
     def _settle(self, placement: Placement, batches: Iterable[Batch]) -> None:
         if placement is not self._placement:
@@ -451,7 +472,7 @@ class Dispatcher(LeaderLoop):
         for batch in batches:
             placement.settle(batch)
             self.sessions.reconsider(batch.session)
-        self._wake.set()
+            self._wake.set()
 
     def _assign_all(self, batches: Iterable[Batch], results: Iterable[Result]) -> None:
         answers = iter(results)
@@ -532,15 +553,3 @@ def _grants(batches: Iterable[Batch]) -> list[Grants]:
         Grants(batch.session.worker_id, batch.session.instance_id, [t.run for t in batch.tickets])
         for batch in batches
     ]
-
-
-def _runs_of(making: Iterable[Command | Group]) -> Iterator[tuple[str, str, bytes | None]]:
-    """Yields the job, run name and payload override of each run that commands should create."""
-    for one in making:
-        if isinstance(one, TriggerJob) and not (one.delay_ms or one.at_time_ms or one.key):
-            yield one.name, manual_run_name(one.name, one.request.id), one.payload
-        elif isinstance(one, Fires) and len(one.decisions) == 1:
-            occurrence_ms = one.decisions[0].occurrence_ms
-            if occurrence_ms is not None:
-                for name in one.names:
-                    yield name, f"{name}/{utc_name(occurrence_ms)}", None

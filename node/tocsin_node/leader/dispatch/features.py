@@ -2,10 +2,6 @@
 
 A worker ignores the fields of an assignment that it does not know, so it lists what it supports in
 `Hello.features`. A run is assigned only to a worker that has every feature that it requires.
-
-If you add a job field that makes runs require a feature, mark it with `Trait.GATE` in
-core/job_traits.py. Otherwise a run may be granted in the log entry that creates it, and that
-shortcut does not check the worker's features.
 """
 
 import functools

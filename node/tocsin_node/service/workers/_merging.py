@@ -13,6 +13,7 @@ from tocsin_node.core.batch import Group, Successes
 from tocsin_node.core.command import Command
 from tocsin_node.core.result import Result
 from tocsin_node.core.rules.resources import splitting
+from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.service.workers._reports import GROUP_BYTES_MAX, RETRY_S
@@ -39,8 +40,9 @@ class ReportMerger:
     A merged proposal is tried only once. If it fails, each session retries its own reports.
     """
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, dispatcher: Dispatcher) -> None:
         self._replica = replica
+        self._dispatcher = dispatcher
         self._open: _Merged | None = None  # the next proposal, to which reports can still be added
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -82,7 +84,7 @@ class ReportMerger:
             self._open = None
         results = None
         try:
-            results = await self._replica.execute_many([merged.group], reserved=True)
+            results = await self._dispatcher.execute_reports([merged.group])
         except Exception as error:
             log.info("could not confirm %d reports: %s; retrying", len(merged.group.runs), error)
             await asyncio.sleep(RETRY_S)

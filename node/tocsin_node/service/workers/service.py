@@ -52,7 +52,7 @@ class WorkerService:
         self.leases = leases
         self.logs = logs
         self.time_slice = SharedSlice(replica.clock)  # shared by the frames of all sessions
-        self.reports = ReportMerger(replica)
+        self.reports = ReportMerger(replica, dispatcher)
         self.timers = SessionTimers(replica.clock)
         self.heartbeats = Heartbeats(replica, dispatcher, leases)
         limit = NodeLimit(replica, shares.WORKER_SESSIONS, SESSIONS_MAX)
