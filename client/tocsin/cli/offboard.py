@@ -49,6 +49,14 @@ def offboard(
     without roles has its tokens revoked permanently, as has every principal named TEAM:name.
     Deleting a job cancels and deletes its runs.
 
+    With --keep-jobs, the jobs pass to the namespace's next team. A kept job stays paused even if
+    its pause had an --until. Only admins can see or change its earlier runs. The next team's
+    subscriptions learn what happens to such a run, but not its name, error or output.
+
+    Earlier runs that still wait do not start, and follow no edit of their job. An admin can cancel
+    them, or release them with tocsin access grant --release-runs. An earlier run that an admin
+    retries also waits for that release.
+
     The command prints its plan and asks; without a terminal it needs --yes. It is safe to repeat.
 
     \b
