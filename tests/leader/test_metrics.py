@@ -207,7 +207,7 @@ async def test_gauges_are_served_under_metrics(
 
 
 @virtual
-async def test_what_the_pages_name_is_measured() -> None:
+async def test_the_pages_name_exactly_what_is_measured() -> None:
     async with Node() as node:
         slices = Slices(node.replica.clock)
         service = UsageService(node.replica, slices, node.dispatcher.sessions.awaits_slot)
@@ -226,6 +226,8 @@ async def test_what_the_pages_name_is_measured() -> None:
         named = set(re.findall(r"`(tocsin_[a-z_]+)", text))
         assert named
         assert named <= measured, named - measured
+        if page == "operations/monitoring":
+            assert named == measured, measured - named
 
 
 @pytest.mark.parametrize("source", ["startup", "log", "snapshot"])
