@@ -38,7 +38,7 @@ Nodes, and clients without a credential file, read `./cluster.yaml` by default. 
   Write `TOCSIN_` and the key in capitals, with two underscores for the dot:
   `TOCSIN_DATA_DIR=/data`, `TOCSIN_RAFT__ELECTION_TIMEOUT='[1s, 2s]'`.
   A name with one underscore there is ignored, with a warning.
-- `TOCSIN_HOLD_SCHEMA` has no key in the file. It [holds the schema](../operations/upgrade.md)
+- `TOCSIN_HOLD_SCHEMA` has no key in the file. It [pins the schema](../operations/upgrade.md)
   during an upgrade.
 - Nor has `TOCSIN_VOLUME_SIZE` (1MiB to 1048576GiB), which lowers the defaults of `archive.size` and
   `run_logs.size` to fit a volume of that size."""

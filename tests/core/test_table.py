@@ -1,7 +1,7 @@
 """Every command in every state of a run, written down by hand, and held against the machine.
 
 A cell says what the command answers and leaves behind; the words are explained in `LEGEND`. A
-command or a state without its row or column fails the test. docs/reference/transitions.md is
+command or a state without its row or column fails the test. docs/internals/transitions.md is
 printed from here: `python -m tests.core.test_table` writes it.
 """
 
@@ -39,34 +39,13 @@ from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.planning import planner
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "transitions.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "internals" / "transitions.md"
 DEADLINE_MS = 3_600_000
 
 INTRO = """\
-# Run transitions
+# Commands and run states
 
-A run starts as `PENDING` and ends as `SUCCEEDED`, `FAILED` or `CANCELLED`.
-
-```text
-               granted            succeeds
-  PENDING ───────────────► LEASED ──────────────────────────► SUCCEEDED
-          ◄─────────────── │ ▲  │
-          released before  │ │  │ fails for the last time,
-          it started       │ │  │ or is not retryable
-                           │ │  └───────────────────────────► FAILED
-       fails, or its lease │ │ granted after
-       expires             ▼ │ the backoff
-                        RETRY_WAIT
-```
-
-- Cancelling a `PENDING` or `RETRY_WAIT` run makes it `CANCELLED` at once. A `LEASED` run is
-  cancelled when its attempt ends, unless that attempt succeeds.
-- A `PENDING` run that misses its start deadline becomes `CANCELLED`.
-- A [snooze](../guide/workers.md#snooze) makes a `LEASED` run `RETRY_WAIT`, and uses no attempt.
-- An edit that changes the overlap policy, or [holds](jobs.md#runs-that-cannot-take-the-definition) a
-  run, makes a `RETRY_WAIT` run `PENDING`. Its backoff or snooze continues.
-- A manual retry returns a `FAILED` or `CANCELLED` run to `PENDING`.
-- A [parent](../guide/fan-out.md) is `LEASED` without a lease until its last child ends.
+These tables show what each log command does to a run in each of its [states](../reference/transitions.md).
 
 The tables are generated from `tests/core/test_table.py`, which checks every cell against the state
 machine."""

@@ -67,7 +67,7 @@ def answer_yes(host, line):
 
 def steps():
     """The commands of each numbered step."""
-    page = (ROOT / "docs/operations/restore.md").read_text()
+    page = (ROOT / "docs/operations/recovery.md").read_text()
     section = page.split("## Steps\n")[1].split("\n##")[0]
     scripts = [re.findall(r"(?s)```sh\n(.*?) *```", s) for s in re.split(r"\n\d\. ", section)[1:]]
     return [re.sub(r"(?m)^ +", "", "".join(each)) for each in scripts]
