@@ -1,6 +1,7 @@
 """`ctx.upstream` gives a follower the data of its upstream run, or raises. It never guesses."""
 
 import asyncio
+import re
 from collections import Counter
 from dataclasses import replace
 from datetime import UTC, date, datetime, timedelta
@@ -8,6 +9,7 @@ from functools import partial
 
 import pytest
 
+from tests.support.team import Team
 from tocsin import Job, Permanent, Worker
 from tocsin.errors import ResultUnavailable
 from tocsin.testing import Cluster
@@ -208,6 +210,34 @@ async def test_the_advice_for_a_result_that_was_never_stored_finishes_the_chain(
     await scan.trigger_async(7)
     await shop.advance("1m")
     assert (shop.seen, await shop.listed()) == (["/scans/7"], [])
+
+
+@pytest.mark.parametrize("parts", [None, 2], ids=["whole", "parts"])
+async def test_the_list_does_not_promise_that_a_repair_restores_a_result(shop, parts):
+    @shop.job
+    def scan():
+        return "x" * 20_000
+
+    @shop.job(after=[scan], parts=parts, max_attempts=1)
+    def publish(ctx):
+        shop.seen.append(ctx.upstream.result if shop.is_broken else "without it")
+
+    await shop.start()
+    await scan.trigger_async()
+    await shop.advance("1m")
+    team = Team(shop.cluster)
+    listed = team.tocsin("job list --undone").output
+    assert "to finish it" not in listed
+    (row,) = await shop.client.list_undone("default/")
+    assert not row.advice.is_command
+    assert row.fix in listed
+    error = team.tocsin(re.search("tocsin (run get [^ ,]+)", row.advice.check)[1]).output
+    assert "no repair restores it" in error
+
+    shop.is_broken = False
+    team.tocsin(f"{row.advice.command.removeprefix('tocsin ')} --yes --no-wait")
+    await shop.advance("1m")
+    assert (shop.seen, await shop.listed()) == (["without it"] * (parts or 1), [])
 
 
 async def test_a_follower_that_is_triggered_names_the_job_to_trigger_instead(shop):
