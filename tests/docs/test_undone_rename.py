@@ -23,9 +23,10 @@ def charge(ctx: Context, day: date) -> None:
 """
 
 
+DEPLOYS = (ROOT / "docs/reference/deploys.md").read_text()
 UNDO_A_RENAME = re.findall(
     r"`(tocsin job (?:repair|dismiss) [^`]+)`",
-    (ROOT / "docs/guide/deploying.md").read_text().partition("### Undo a rename")[2],
+    DEPLOYS.partition("### Undo a rename")[2].partition("\n#")[0],
 )
 
 
