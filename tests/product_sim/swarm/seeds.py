@@ -33,6 +33,7 @@ from tests.product_sim.swarm import (
     sign_on,
     twins,
     undoing,
+    waiting_changes,
     watched,
 )
 from tests.product_sim.swarm.bad_deploys import twins as bad_deploys
@@ -94,7 +95,10 @@ def play(seed, *, verbose=False):
     One in 64 moves a daily job between hours and zones.
     One in 64 deploys during a pause, while runs have checkpoints.
     One in 64 is a history of the five rules. In one of 32, followers read their upstream runs.
+    In one of 64, timers are moved and cancelled through an outbox.
     """
+    if seed % 64 == 20:
+        return waiting_changes.play(seed, verbose=verbose)
     if seed % 64 == 60:
         return rules.play(seed // 64, verbose=verbose)
     if seed % 64 == 46:
