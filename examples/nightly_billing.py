@@ -5,7 +5,7 @@
     tocsin job trigger bill --wait
 
 The first run creates `shop.db` with three customers. One has an expired card, so that part fails.
-docs/guide/for-each.md shows how to finish the run.
+docs/guide/parts.md shows how to finish the run.
 """
 
 import sqlite3

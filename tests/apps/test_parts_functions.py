@@ -218,13 +218,13 @@ def test_mistakes_are_reported_at_the_declaration(lister, options, message):
         declared(lister, **options)
 
 
-def guide_block(containing):
-    page = (ROOT / "docs/guide/for-each.md").read_text()
+def guide_block(name, containing):
+    page = (ROOT / f"docs/guide/{name}.md").read_text()
     return next(each for each in re.findall(r"(?s)```python\n(.*?)```", page) if containing in each)
 
 
 def test_the_guide_quotes_the_billing_example():
-    assert guide_block("def bill") in (ROOT / "examples/nightly_billing.py").read_text()
+    assert guide_block("parts", "def bill") in (ROOT / "examples/nightly_billing.py").read_text()
 
 
 async def test_a_handler_waits_for_other_runs_on_a_worker_with_one_slot():
@@ -237,7 +237,7 @@ async def test_a_handler_waits_for_other_runs_on_a_worker_with_one_slot():
 
     async with Cluster.embedded() as cluster:
         names = {"worker": worker, "export": export, "client": cluster.sync_client()}
-        exec(guide_block("Snooze"), names)  # noqa: S102
+        exec(guide_block("pipelines", "Snooze"), names)  # noqa: S102
         await cluster.serve(worker)
         await worker.sync_async()
         await cluster.client.trigger("close_books")

@@ -95,8 +95,11 @@ def test_variables_and_differences():
 
 
 def test_the_job_files_of_the_guide_have_listed_parts():
-    page = (ROOT / "docs/guide/for-each.md").read_text()
-    for text in re.findall(r"(?s)```yaml\n(.*?)```", page):
+    page = (ROOT / "docs/guide/parts.md").read_text()
+    listings = page.partition("## Split a run into parts")[0]
+    texts = re.findall(r"(?s)```yaml\n(.*?)```", listings)
+    assert len(texts) == 3
+    for text in texts:
         found = read_what_is_good({"guide": text}, folders={"guide": "/srv"}, fill=Variables().fill)
         assert (found.faults, found.warnings) == ([], [])
         assert found.good[0].job.is_listed

@@ -134,28 +134,22 @@ def test_guards_in_sql(engine) -> None:
 
 
 async def test_testing_guide() -> None:
-    worker = Worker()
-
-    @worker.handler
-    def settle(ctx: Context, region: str) -> None: ...
-
     def report(ctx: Context, day: str) -> dict[str, int]:
         first = int((ctx.checkpoint or b"page 0").split()[1]) + 1
         for page in range(first, 13):
             ctx.save_checkpoint(f"page {page}".encode())
         return {"pages": 12}
 
-    names = run("reference/handlers.md", "import run_handler", {"report": report})
+    names = run("guide/workers.md", "import run_handler", {"report": report})
     await asyncio.to_thread(names["test_report_resumes_from_checkpoint"])
-    names = run("reference/handlers.md", "Cluster.embedded(", {"worker": worker})
+    names = run("guide/workers.md", "# sales.py", {"__name__": "sales"})
+    names = run("guide/workers.md", "Cluster.embedded(", names)
     await names["test_fires_once_across_failover"]()
 
 
 def test_the_fixture_and_its_settings(tmp_path: Path) -> None:
     (tmp_path / "pyproject.toml").write_text(block("guide/testing.md", "[tool.pytest"))
-    test = "import pytest\n\n" + block(
-        "reference/handlers.md", "async def test_fires(tocsin_cluster)"
-    )
+    test = "import pytest\n\n" + block("guide/workers.md", "async def test_fires(tocsin_cluster)")
     (tmp_path / "test_page.py").write_text(test)
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"],
@@ -169,7 +163,7 @@ def test_the_fixture_and_its_settings(tmp_path: Path) -> None:
 
 
 def test_log_records_name_the_attempt() -> None:
-    program = block("guide/workers.md", "AttemptFilter")
+    program = block("guide/logs.md", "AttemptFilter")
     program += """
 from tocsin.testing import run_handler
 

@@ -107,12 +107,12 @@ def test_client_page(page):
 def test_workers_page(page):
     printed = page.through("tocsin job trigger sales --wait")
     assert is_excerpt(block("guide/workers.md", '{"rows": 2}'), printed), printed
-    (worker,) = [each for each in query("tocsin worker list") if each["handlers"] == ["report"]]
+    (worker,) = [w for w in query("tocsin worker list") if w["handlers"] == ["sales.sales"]]
     operator = Reader(page.cluster, OPERATING_WORKERS)
     operator.names["WORKER"] = worker["workerId"]
     page.finish()
     operator.finish()
-    assert page.cluster.processes[page.background["python3 reports.py"]].wait(60) == 0
+    assert page.cluster.processes[page.background["python3 sales.py"]].wait(60) == 0
 
 
 @follows("docs/guide/shell.md")

@@ -26,7 +26,7 @@ from tocsin.workers.shell import create_shell_worker
 
 pytestmark = pytest.mark.slow
 
-GUIDE = (ROOT / "docs/guide/for-each.md").read_text()
+GUIDE = (ROOT / "docs/guide/parts.md").read_text()
 JOBS = [
     job for text in re.findall(r"(?s)```yaml\n(.*?)```", GUIDE) for job in yaml.safe_load_all(text)
 ]
@@ -62,7 +62,7 @@ BROKEN_REPLIES = {
 def test_every_recipe_has_a_test():
     assert (len(PSQL), len(CURL)) == (2, 1)
     assert sorted(PSQL + CURL) == sorted(COMMANDS)
-    others = set((ROOT / "docs").rglob("*.md")) - {ROOT / "docs/guide/for-each.md"}
+    others = set((ROOT / "docs").rglob("*.md")) - {ROOT / "docs/guide/parts.md"}
     recipe = re.compile(r"parts_(?:command|url): |--parts-(?:command|url) (?![A-Z]+`)")
     assert [page.name for page in others if recipe.search(page.read_text())] == []
 

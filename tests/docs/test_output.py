@@ -130,9 +130,10 @@ async def test_schedules(guide):
 
 
 async def test_calendars(guide):
+    guide.page = "reference/schedules.md"
     guide.tocsin("calendar apply -f -", block(guide.page, "# holidays.yaml"))
-    guide.run_line("job create")
-    guide.check("job preview")
+    guide.run_line("job create transfer")
+    guide.check("job preview transfer")
 
 
 async def test_history(guide):
@@ -145,7 +146,7 @@ async def test_history(guide):
     guide.check("job repair")
 
 
-async def test_fan_out(guide):
+async def test_parts(guide):
     options = {"queues": ["web"], "labels": {"role": "frontend"}}
     await guide.serve(host="web1", **options)
     gone = await guide.serve(host="web2", **options)

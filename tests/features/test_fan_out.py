@@ -281,7 +281,7 @@ def test_a_command_learns_its_part_and_host():
 
 
 async def test_the_jobs_of_the_guide_run():
-    page = (ROOT / "docs/guide/fan-out.md").read_text()
+    page = (ROOT / "docs/guide/parts.md").read_text().partition("## Split a run into parts")[2]
     documents = read_documents({"guide": "---\n".join(re.findall(r"(?s)```yaml\n(.*?)```", page))})
     calls = Counter()
 

@@ -216,7 +216,7 @@ class History:
         return run
 
     def _lease_ended(self, run, token):
-        """handlers.md, "Released runs". A withdrawn lease leaves no record."""
+        """workers.md, "Busy workers". A withdrawn lease leaves no record."""
         outcome = next((each.outcome for each in run.shown.attempts if each.token == token), None)
         run.releases += outcome == "RELEASED"
         run.may_have_started |= outcome not in (None, "RELEASED")

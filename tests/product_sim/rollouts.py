@@ -210,7 +210,7 @@ class _Account:
 
 
 class Attempts(Check):
-    """guarantees.md, "Draining" in workers.md, and "Prefetching" in handlers.md."""
+    """guarantees.md, and "Draining" and "Prefetch short runs" in the two pages on workers."""
 
     def __init__(self, sim):
         super().__init__(sim)

@@ -23,7 +23,7 @@ from tocsin_node.core.rules.pauses import silence
 STEPS = 10
 CATCH_UP_MS = 2_000  # after a silent pause; a minute would outlast most histories
 SETTLES_WITHIN = 2.0  # seconds in which a new leader and its workers have caught up
-AWAITS_WORKERS_FOR = 10  # handlers.md: seconds in which a new leader lets a retry wait for them
+AWAITS_WORKERS_FOR = 10  # seconds in which a new leader lets a retry wait for them
 # worker-protocol.md: the seconds of a heartbeat's interval, of silence, and of a wait for a call.
 UNCALLED_RETURN_WITHIN = 1 + 3 + 3
 DEAD_DIAL_WITHIN = 10  # on a standby whose node went silent in an earlier term

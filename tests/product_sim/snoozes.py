@@ -1,6 +1,6 @@
 """Variants of the simulations in which handlers snooze, and users list timers by due time.
 
-The rules are those of "Snoozes" in handlers.md, and "Timers by due time" in filters.md.
+The rules are those of "Snooze" in workers.md, and "Timers by due time" in filters.md.
 """
 
 import random

@@ -23,7 +23,7 @@ async def hang_when_stopped(sim, worker, context):
 
 
 class StuckHandlers(Check):
-    """handlers.md, "Stuck handlers"."""
+    """workers.md, "Stuck handlers"."""
 
     def ended(self, run):
         for attempt in run.shown.attempts:

@@ -183,7 +183,7 @@ def test_the_autoscaling_queries_add_up_the_shards_across_a_leader_change(tmp_pa
         for shard in shards
         for node, values in (("a", "40x9 stale"), ("b", "_x10 40"))
     }
-    queries = re.findall(r"query: (.*)", (ROOT / "docs/guide/autoscaling.md").read_text())
+    queries = re.findall(r"query: (.*)", (ROOT / "docs/operations/workers.md").read_text())
     assert len(queries) == 2
     for query in queries:
         evaluate(tmp_path, series, query, 10, {"{}": 40 * len(shards)})

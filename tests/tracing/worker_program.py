@@ -8,7 +8,7 @@ from opentelemetry import trace
 from tests.docs.pages import block
 from tocsin import Worker
 
-exec(block("guide/tracing.md", "set_tracer_provider"))  # noqa: S102 - the documented set-up
+exec(block("guide/logs.md", "set_tracer_provider"))  # noqa: S102 - the documented set-up
 
 
 def plain(ctx):

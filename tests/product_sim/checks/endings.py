@@ -84,7 +84,7 @@ class Successes(Check):
 
 
 class Failures(Check):
-    """jobs.md and fan-out.md. `Needs` judges the runs that fail as `upstream-unmet`."""
+    """jobs.md and parts.md. `Needs` judges the runs that fail as `upstream-unmet`."""
 
     def ended(self, run):
         kind = run.shown.reason.partition(":")[0]

@@ -88,7 +88,7 @@ def _defaults(job):
 
 
 def _may_overlap(one, other):
-    """fan-out.md: except between hosts' children, a moved child's parent gives the policy."""
+    """parts.md: except between hosts' children, a moved child's parent gives the policy."""
     if one.root.definition.overlap_policy == other.definition.overlap_policy == "ALLOW":
         return True  # jobs.md: one run keeps its definition, and the other's attempt continues.
     by_host = one.definition.each_host and other.definition.each_host

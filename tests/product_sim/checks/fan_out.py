@@ -1,4 +1,4 @@
-"""fan-out.md: partial runs, `stop_on_failure`, and what a parent reports of its children."""
+"""parts.md: partial runs, `stop_on_failure`, and what a parent reports of its children."""
 
 from collections import defaultdict
 

@@ -1,4 +1,4 @@
-"""handlers.md, "Which worker gets a retry": a last attempt can wait for a better worker.
+"""operations/workers.md, "Which worker gets a retry": a last attempt can wait for a better one.
 
 That is the one reason for which a ready run may wait beside a free worker.
 """

@@ -153,7 +153,7 @@ def _is_met(run, need, upstream, time_ms, *, is_strict):
         return not is_strict or (result in (None, "SUCCEEDED") and not may_be_deleted)
     is_to_come = time_ms > upstream.mark_ms and is_left_out(upstream.definition, time_ms)
     if result is None and (time_ms in upstream.excluded or is_to_come):
-        return True  # retention.md, "When a need is met"
+        return True  # pipelines.md, "When a need is met"
     if result == "CANCELLED" and is_left_out(upstream.definition, time_ms):
         return True  # deploys.md, "What is decided again"
     if result is None and time_ms in upstream.times:

@@ -35,7 +35,7 @@ class Schedules(Check):
             return
         passed = life.undecided(sent_ms - 1)
         if _timing(before) == _timing(life.definition) and before.on_excluded == "NEXT":
-            # calendars.md: a moved time has no run until it is due.
+            # schedules.md: a moved time has no run until it is due.
             passed = [each for each in passed if due_ms(before, each) < sent_ms]
         assert not passed, f"{life.name} applies to times before its edit"
 

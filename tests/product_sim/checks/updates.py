@@ -49,7 +49,7 @@ class Updates(Check):
         assert run.shown.attempt_count == before.attempt_count, f"{run} has other attempts"
         expected_ms = before.ready_time_ms
         if before.is_often_released:
-            expected_ms = self.history.time_ms  # handlers.md: an update ends that backoff.
+            expected_ms = self.history.time_ms  # An update ends that backoff.
         elif run.times and before.template.needs != run.shown.template.needs:
             assert run.shown.ready_time_ms <= max(expected_ms, self.history.time_ms)
             return

@@ -216,7 +216,7 @@ class Recovery(Check):
         return any(run.stage.snoozes for run in unfinished if run.job == life.name)
 
     def _precedes_stopped_job(self, name):
-        """retention.md: its times without a run then stay missed."""
+        """planning/handled.py: its times without a run then stay missed."""
         return any(
             self._is_stopped(life) or self._precedes_stopped_job(life.name)
             for life in self.history.jobs.values()

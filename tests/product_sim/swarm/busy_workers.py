@@ -108,7 +108,7 @@ class UnsteadyWorkers(Check):
                 self._disturb(fault(worker, self._rng))
 
     def requeued(self, run):
-        """handlers.md: from its fourth release, a run waits for 1 s, doubling up to 30 s."""
+        """workers.md: from its fourth release, a run waits for 1 s, doubling up to 30 s."""
         if run.releases >= 4:
             self._disturb(min(1.1 * 2 ** (run.releases - 4), 30))
 

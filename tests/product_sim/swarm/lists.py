@@ -1,4 +1,4 @@
-"""The oracle for parts that each run lists (fan-out.md).
+"""The oracle for parts that each run lists (parts.md).
 
 Each attempt of a listing returns another list, which is recorded here by its fencing token. The
 records of runs give only the order of events, and the token with which a run succeeded.

@@ -178,7 +178,7 @@ def _may_lose_input(sim, job):
 
 
 def _has_lost_result(job, time):
-    """retention.md: deleting a job deletes its results. A repair of tolerated parts adds none."""
+    """history.md: deleting a job deletes its results. A repair of tolerated parts adds none."""
     work = job.at(time)
     is_older = [call.start < job.results_since for call in work.calls.values()]
     return all(is_older) or (any(is_older) and work.was_tolerated)

@@ -419,7 +419,7 @@ class Model:
     def _await_input(self, job, work, *, is_certain):
         timeout, now = timedelta(hours=job.spec.needs_timeout_h), self._now()
         needed = self.jobs[job.spec.needs].work.get(work.time)
-        # retention.md: an input that fires late, as after a pause, moves the timeout's start.
+        # pipelines.md: an input that fires late, as after a pause, moves the timeout's start.
         starts = work.due_since, self.clocks_since, needed and needed.due_since
         is_over = now >= max(filter(None, starts)) + timeout + timedelta(minutes=1)
         if is_over and is_certain:
