@@ -7,6 +7,10 @@ that a condition sees, so the worker wraps each writer in a subshell that correc
 A writer is excused only if it still had output after its reader had gone. Letting the reader
 discard the rest would need no excuse, but `yes | head` would never end. Excusing every failure
 after the reader has gone would hide that of a program which prints a line, works, and fails.
+
+Telling those apart needs Bash 4, so an older one excuses only a writer that dies of SIGPIPE. A
+`tail -f` is recognised only in the command's own text. In a script file, it notices that its reader
+has gone only with its next line of output.
 """
 
 import re

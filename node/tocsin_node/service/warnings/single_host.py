@@ -1,4 +1,9 @@
-"""Finds the scheduled jobs whose workers are all on one host, and would stop with it."""
+"""Finds the scheduled jobs whose workers are all on one host, and would stop with it.
+
+A note that nobody can act on would teach people to ignore notes. So there is none if a worker's
+host is unknown, if the workers scale to zero, if the job expects no run, or if it is tied to its
+hosts by `each_host` or `tocsin dev`.
+"""
 
 from collections.abc import AsyncIterator, Iterable
 
