@@ -80,12 +80,13 @@ class Shop:
     def __init__(self):
         self.charges, self.reports, self.reminders = Counter(), [], []
         self.welcomed, self.events = [], []
+        self.joined = dict.fromkeys(CUSTOMERS, date.min)
         self.expired, self.hanging, self.unreachable = set(), set(), set()
         self.released = threading.Event()
         self.cluster, self.loop = None, asyncio.get_running_loop()
 
-    def customer_ids(self):
-        return list(CUSTOMERS)
+    def customer_ids(self, day=date.max):
+        return [customer for customer, joined in self.joined.items() if joined <= day]
 
     def has_valid_card(self, customer):
         return customer not in self.expired
@@ -261,21 +262,14 @@ async def test_one_night_has_both_a_failed_and_a_hung_customer(team, waits):
     team.assert_billed_once([2, 3], but=["2027-01-03/globex"])
 
 
-async def test_a_customers_events_keep_their_order_through_a_failure(team):
-    team.shop.unreachable.add("acme")
-    for customer in "acme", "globex":
-        await asyncio.to_thread(team.billing.sign_up, customer)
-    await asyncio.to_thread(team.billing.webhook.trigger, "acme", "paid")
-    await team.cluster.advance("6h")
-    team.shop.unreachable.clear()
-    await team.cluster.advance("1h")
-    assert team.shop.events == [("globex", "signed-up")]
-
-    await team.follow(("tocsin job repair webhook", None))
+async def test_a_new_customer_is_not_billed_for_missed_nights(team):
+    team.billing.worker.drain()
+    await team.cluster.advance("3d")
+    team.shop.joined["hooli"] = date(2027, 1, 4)
+    await team.deploy(GOOD, (SYNC[0], None))
     await team.cluster.advance("1m")
-    assert team.shop.events[1:] == [("acme", "signed-up"), ("acme", "paid")]
-    assert sorted(team.shop.welcomed) == ["acme", "globex"]
-    assert list(team.client().list_undone("pay")) == []
+    assert team.shop.charges.pop("2027-01-04/hooli") == 1
+    team.assert_billed_once([2, 3, 4])
 
 
 async def test_real_commands_and_a_real_worker_send_a_reminder(tmp_path):
