@@ -11,13 +11,62 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import blocks
+from tests.docs.pages import Block, block, blocks
 from tests.docs.reader import TIMEOUT_S, until
 from tocsin import Client
 from tocsin_node.runtime.ports import free_ports
 
-KEEPS_RUNNING = re.compile(r"^tocsin dev |python3 worker\.py$| &$")
-VARIES = re.compile(r"manual-[\w-]+|CES?T|\d{4}-[\d-]+ [\d:,]+|(?<=[:#n])\d+|(?<=term )\d+")
+KEEPS_RUNNING = re.compile(r"^tocsin dev | &$")
+VARIES = re.compile(r"manual-[\w-]+|CES?T|\d{4}-[\d-]+( [\d:,]+)?|(?<=[:#n])\d+|(?<=term )\d+")
+
+# After the tutorial, its team adds commands and requests. One built-in worker runs them at first,
+# and then two, so that the commands cannot read the sender's secrets.
+JOB_FILE = """\
+# jobs/nightly.yaml
+- &nightly
+  job: pay/import-payments
+  cron: "0 1 * * *"
+  queue: pay
+  command: echo "payments until $TOCSIN_NOMINAL_TIME"
+- <<: *nightly
+  job: pay/summary
+  cron: "0 2 * * *"
+  needs: [import-payments]
+- job: pay/backup
+  cron: "0 3 * * *"
+  queue: pay
+  command: tar -czf shop.tar.gz shop.py
+  cwd: ..
+- job: pay/expire
+  every: 15m
+  queue: pay
+  http: {url: "http://127.0.0.1:8000/reminders/acme", method: DELETE}
+"""
+AS_WORKER = "--queue pay --credentials pay-worker.cred"
+LOCAL = "--allow-network 127.0.0.0/8"
+TRY_THEM = """\
+tocsin job trigger backup --wait
+tocsin job trigger expire --wait
+tocsin notification test ops
+"""
+ONE_WORKER = f"""\
+tocsin worker all {AS_WORKER} {LOCAL} &
+tocsin job validate -f jobs/
+tocsin job diff -f jobs/    # exits 9
+tocsin job apply -f jobs/
+tocsin job preview summary -n 1
+{TRY_THEM}"""
+TWO_WORKERS = f"""\
+tocsin worker shell {AS_WORKER} &
+tocsin worker all http notify {AS_WORKER} {LOCAL} &
+{TRY_THEM}"""
+AFTERWARDS = [
+    Block("yaml", JOB_FILE, has_own_test=True),
+    Block("sh", ONE_WORKER, has_own_test=True),
+    Block("text", "alert: test ...\n... pay/import-payments ...\n", has_own_test=True),
+    Block("sh", TWO_WORKERS, has_own_test=True),
+    Block("text", "alert: test ...\n", has_own_test=True),
+]
 
 
 def shows(output, shown):
@@ -114,28 +163,35 @@ def leader_pid(folder):
         return client.cluster_status(client.cluster_status().leader_id).process_id
 
 
+def test_the_tutorial_has_the_jobs_of_the_guide():
+    guide = [block("guide/jobs.md", part) for part in ("# billing.py", "def remind")]
+    assert block("tutorial.md", "# billing.py") == "\n\n".join(guide)
+
+
 def test_the_tutorial_prints_what_it_shows(tmp_path):
     (port,) = free_ports(1)
     with Terminals(tmp_path) as terminals:
-        for written in blocks("docs/tutorial.md"):
-            block = replace(written, text=re.sub(r"\b8000\b", str(port), written.text))
-            print(block.text)
-            if block.file:
-                (tmp_path / block.file).parent.mkdir(exist_ok=True)
-                (tmp_path / block.file).write_text(block.text)
-            elif block.language == "text":
+        for written in [*blocks("docs/tutorial.md"), *AFTERWARDS]:
+            step = replace(written, text=re.sub(r"\b8000\b", str(port), written.text))
+            print(step.text)
+            if step.file:
+                (tmp_path / step.file).parent.mkdir(exist_ok=True)
+                (tmp_path / step.file).write_text(step.text)
+            elif step.language == "text":
                 try:
-                    until(lambda b=block: shows(terminals.printed(), b.text), "the shown output")
+                    until(lambda s=step: shows(terminals.printed(), s.text), "the shown output")
                 finally:
                     print(f"printed:\n{terminals.printed()}")
-            elif block.text == "tocsin cluster status\n":
-                until(lambda b=block: terminals.follow(b.text), "a healthy cluster")
+            elif step.text == "tocsin cluster status\n":
+                until(lambda s=step: terminals.follow(s.text), "a healthy cluster")
             else:
-                if "cluster init" in block.text:
-                    terminals.close()  # "stop the worker and tocsin dev"
-                if "notification test" in block.text:
+                if "cluster init" in step.text:
+                    terminals.close()  # "Now stop tocsin dev"
+                if step.text == ONE_WORKER:
+                    terminals.stop_command("tocsin worker notify")
+                if step.text == TWO_WORKERS:
                     terminals.stop_command("tocsin worker all --queue")
-                script = re.sub(r"localhost:\d+", free_address, block.text)
+                script = re.sub(r"localhost:\d+", free_address, step.text)
                 if "kill -9 PID" in script:
                     script = script.replace("PID", str(leader_pid(tmp_path)))
                 assert terminals.follow(script), terminals.printed()

@@ -123,10 +123,17 @@ def dev(
 ) -> None:
     """Run a local node with shell, HTTP and notification workers, and print runs until Ctrl-C.
 
-    Loads a crontab, a job file or a directory of job files, and again after each save. The commands
-    of a job file run in its folder. Given MODULE:WORKER, it syncs the jobs of that Python worker
-    and runs it too. Jobs, history and a generated credential are kept in ./.tocsin. Other commands
-    in this directory find the node there.
+    Given MODULE:WORKER, it syncs the jobs of that Python worker and runs it on this node, whatever
+    cluster its code names. It also takes a crontab, a job file (.yaml, .yml or .json) or a
+    directory of job files. The commands of a job file run in its folder.
+
+    Each save loads the jobs again, which undoes edits that were made by hand. A job that you remove
+    from a file is deleted with its runs, unless you have paused it. After an error, or what looks
+    like a rename, the stored jobs keep running. Jobs can use any queue without a grant.
+
+    Jobs, history and a generated credential are kept in ./.tocsin, which only you can read. To
+    start over, delete it. Commands, Client() and Worker() in this directory find the node there.
+    Elsewhere, set TOCSIN_CREDENTIALS to the path of .tocsin/admin.cred.
 
     \b
     Examples:

@@ -57,8 +57,9 @@ def up(ctx: click.Context, settings: Settings, /, *, data_dir: str | None, verbo
     A second Ctrl-C kills the nodes immediately. Start workers separately: `tocsin worker shell` for
     commands, `tocsin worker notify` for notifications. Nodes that already run are left alone.
 
-    With `auth: local`, the nodes create a private credential beside the cluster file. Your commands
-    find it there, and other users are refused.
+    With `auth: local`, the nodes create the private credential .tocsin-local/admin.cred beside the
+    cluster file, and refuse other users. Your commands in that folder find it. Elsewhere, set
+    TOCSIN_CREDENTIALS to its path. To replace it, delete it and restart a node.
 
     \b
     Examples:
