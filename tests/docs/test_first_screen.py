@@ -1,4 +1,4 @@
-"""The README's first screen, followed word for word in a clean environment.
+"""The README's first screen and the examples' failover, followed word for word on a clean copy.
 
 The tree is copied, so that pip installs into an environment of its own, at the locked versions.
 Only the ports of cluster.yaml are changed, since the machine may run another cluster.
@@ -94,24 +94,19 @@ def tree(tmp_path: Path) -> Iterator[Path]:
     shutil.rmtree(tmp_path / ".venv", ignore_errors=True)
 
 
-def shown_as(language: str) -> list[str]:
-    return [each.text for each in pages.blocks("README.md") if each.language == language]
-
-
-def test_the_program_is_the_example() -> None:
-    _, _, shown = shown_as("python")
-    assert (ROOT / "examples/hello.py").read_text().endswith(f'"""\n\n{shown}')
+def shown_as(language: str, page: str = "README.md") -> list[str]:
+    return [each.text for each in pages.blocks(page) if each.language == language]
 
 
 def test_the_readmes_nightly_job_is_the_guides() -> None:
     """test_team_path.py runs the guide's."""
     guide = pages.block("guide/jobs.md", "# billing.py").splitlines()
-    assert [line for line in shown_as("python")[0].splitlines() if line not in guide] == []
+    assert [line for line in shown_as("python")[1].splitlines() if line not in guide] == []
 
 
 def test_each_make_command_installs_what_it_needs(tree: Path) -> None:
     """Only plans them, because CI runs the quick tests and the demo anyway."""
-    lines = shown_as("sh")[0].splitlines()
+    _, lines = blocks("README.md", "Your first job")
     for line, last in zip(lines, ("tocsin demo", "-m pytest", "chaos_quick.sh"), strict=True):
         command = [*line.partition("#")[0].split(), "--dry-run"]
         plan = subprocess.check_output(command, cwd=tree, env=clean_environment(), text=True)
@@ -125,8 +120,8 @@ def test_the_first_screen_works_word_for_word(tree: Path) -> None:
 
 
 def run_the_first_job(tree: Path) -> None:
-    (tree / "jobs.py").write_text(shown_as("python")[1])
-    (lines,) = blocks("README.md", "Your first job")
+    (tree / "jobs.py").write_text(shown_as("python")[0])
+    lines, _ = blocks("README.md", "Your first job")
     shell = Shell(tree, "dev", lines)
     try:
         until("Tocsin is installed", lambda: "Successfully installed" in shell.text(), shell)
@@ -140,7 +135,7 @@ def run_the_first_job(tree: Path) -> None:
 
 
 def kill_the_leader(tree: Path) -> None:
-    start, work, kill = blocks("README.md", "Kill the leader")
+    start, work, kill = blocks("examples/README.md", "Kill the leader")
     shells = [Shell(tree, "1", [". .venv/bin/activate", *start])]  # as the first job left it
     try:
         until("a node has started", (tree / ".tocsin-local/admin.cred").exists, *shells)
@@ -155,7 +150,7 @@ def kill_the_leader(tree: Path) -> None:
         assert third.process.wait(PATIENCE_S) == 0, third.text()
         print(third.text())
         assert re.search(rf"(?i)leader .* {old} ", third.text())
-        _, _, shown = shown_as("text")
+        (shown,) = shown_as("text", "examples/README.md")
         for line in shown.splitlines():
             pattern = re.sub(r"\d", ".", " +".join(line.split()))
             assert re.search(f"(?m)^{pattern}", third.text()), line
