@@ -104,6 +104,7 @@ class Terminals(ExitStack):
         self.environment = {k: v for k, v in os.environ.items() if not k.startswith("TOCSIN_")}
         self.environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         self.environment["no_proxy"] = "127.0.0.1"
+        self.environment["PYTHONUNBUFFERED"] = "1"  # A terminal shows each line at once.
         self.processes = {}  # by command
         self.outputs = {}  # each command's output file, and its size before the current block
 

@@ -79,7 +79,7 @@ def options_in(text):
 
 
 async def test_the_manuals_settings_let_only_that_customer_wait(billing):
-    options = options_in(pages.block("guide/for-each.md", "concurrency_key"))
+    options = options_in(pages.block("guide/parts.md", "concurrency_key"))
     await billing.deploy(**options)
     await billing.assert_only_the_hanging_part_waits()
 
