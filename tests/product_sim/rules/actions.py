@@ -166,7 +166,7 @@ def remove_or_return(sim, rng):
 
 
 def rename_and_roll_back(sim, rng):
-    """Follows "Undo a rename" in guide/deploying.md."""
+    """Follows "Undo a rename" in reference/deploys.md."""
     good = sim.release
     if good.absent or good.keeps_renamed or sim.model.paused or not sim.has_steady_schedule:
         return
