@@ -16,7 +16,7 @@ random=(
   tests/{admission/test_admission,leader/test_dispatcher,leader/test_ticker,promises/test_workers}.py
   tests/{raft/test_transport,service/test_pages,shards/test_ties,worker/test_lease}.py
   tests/{cluster/test_storm,features/test_storm,interop/test_modules,workers/test_notify}.py
-  tests/{core/test_given,test_simple_yaml,workers/test_shell_idioms}.py
+  tests/{cli/test_bulk_export,core/test_given,test_simple_yaml,workers/test_shell_idioms}.py
 )
 drills="--seeds ${SEEDS:-3} --at-once $((${JOBS:-2} ? ${JOBS:-2} : 1))"
 

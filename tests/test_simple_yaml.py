@@ -42,6 +42,18 @@ def test_the_text_is_that_of_pyyaml(dumper, width):
         assert writer.dump(data) == expected
 
 
+@pytest.mark.parametrize(("dumper", "width"), [(Plain, 80), (job_words._Dumper, 96)])
+def test_long_commands_and_scripts_are_written_as_by_pyyaml(dumper, width):
+    rng, writer = random.Random(chosen_seed()), Writer(dumper, width)
+    for _ in range(200):
+        gaps = rng.choice([[" "], [" ", " ", "  "], [" ", " ", "\n"], [" ", "\n", "\n\n", "\n "]])
+        words = rng.choices([*WORDS, "x" * 30, "'", "#", "a:"], k=rng.randrange(1, 60))
+        command = "".join(word + rng.choice(gaps) for word in words)[: rng.choice([-1, -1, None])]
+        data = rng.choice([{"a": command, "b": 1}, [command], {"a": [{"b": [command]}]}])
+        expected = yaml.dump(data, Dumper=dumper, sort_keys=False, allow_unicode=True, width=width)
+        assert writer.dump(data) == expected
+
+
 @pytest.mark.parametrize("end", ["a b", "a: b", "é b"])
 def test_a_long_line_is_folded_at_the_same_place(end):
     for length in range(60, 90):

@@ -1,15 +1,22 @@
-"""An export of many similar jobs gives each the document that it would get alone."""
+"""An export proves each document without writing its text, and gets the same result."""
 
+import random
 from dataclasses import replace
 from datetime import timedelta
 from unittest import mock
 
 import pytest
 
+from tests.support.seeds import chosen_seed
+from tests.test_simple_yaml import value as random_value
 from tocsin import Cron, Every, Job, Notify, Param
-from tocsin._specs import job_export
-from tocsin._specs.job_export import Exporter
+from tocsin._specs import job_words
+from tocsin._specs.job_documents import read_documents
 from tocsin._specs.job_words import document_of, dumped
+from tocsin._specs.read_back import read_back
+from tocsin.cli.job import export
+from tocsin.workers.http_payload import HttpPayload
+from tocsin.workers.shell_payload import ShellPayload
 
 FIRST = Job(
     name="shop/first",
@@ -32,6 +39,11 @@ CHANGES = [
     {"schedules": ()},
     {"schedules": (Every("1h"), Cron("5 4 * * *", "Asia/Tokyo"))},
     {"priority": 6},
+    {"after": ("shop/first",)},
+    {"description": "two\nlines "},
+    {"handler": "shell", "payload": ShellPayload("a\n\tb").to_json_bytes()},
+    {"handler": "shell", "payload": ShellPayload("a").to_json_bytes(), "content_type": "text/x"},
+    {"handler": "http", "payload": HttpPayload(url="http://a/").to_json_bytes()},
     {"jitter": timedelta(minutes=1)},
     {"each_host": {"zone": "a"}},
     {"notify": Notify(labels={"team": "a"})},
@@ -40,26 +52,46 @@ CHANGES = [
 ]
 
 
+def through_text(document, dump):
+    (read,) = read_documents({"export": dump(document)})
+    return read.job
+
+
+def outcome(job, defaults):
+    try:
+        return dumped(document_of(job, defaults))
+    except ValueError as error:
+        return f"refused: {error}"
+
+
 @pytest.mark.parametrize("defaults", [DEFAULTS, None])
-def test_a_job_has_the_same_document_after_a_similar_one(defaults):
-    exporter = Exporter(lambda job: defaults)
-    exporter.document(FIRST)
-    for number, change in enumerate(CHANGES * 2):
-        job = replace(FIRST, name=f"shop/job-{number}", **change)
-        try:
-            expected = dumped(document_of(job, defaults))
-        except ValueError:
-            with pytest.raises(ValueError, match=f"job {job.name} cannot be written"):
-                exporter.document(job)
-        else:
-            assert dumped(exporter.document(job)) == expected, change
+def test_a_job_has_the_document_that_its_text_proves(monkeypatch, defaults):
+    jobs = [replace(FIRST, **change) for change in CHANGES]
+    found = [outcome(job, defaults) for job in jobs]
+    monkeypatch.setattr(job_words, "read_back", through_text)
+    assert found == [outcome(job, defaults) for job in jobs]
+    assert any(each.startswith("refused: job shop/first cannot be written") for each in found)
 
 
-def test_similar_jobs_ask_for_defaults_and_are_read_back_once(monkeypatch):
-    convert, defaults_for = mock.Mock(wraps=document_of), mock.Mock(return_value=DEFAULTS)
-    monkeypatch.setattr(job_export, "document_of", convert)
-    exporter = Exporter(defaults_for)
-    for number in range(5):
-        own = {"payload": Job.json(customer=number), "labels": {"tier": f"t{number}"}}
-        exporter.document(replace(FIRST, schedules=(Cron(f"{number} 8 * * *"),), **own))
-    assert (convert.call_count, defaults_for.call_count) == (1, 1)
+def test_random_arguments_are_read_as_from_their_text():
+    rng = random.Random(chosen_seed())
+    for _ in range(200):
+        document = {"job": "a", "handler": "h", "args": {"value": random_value(rng, 3)}}
+        assert read_back(document, dumped) == through_text(document, dumped), document
+
+
+def test_ordinary_jobs_of_every_kind_are_read_back_without_their_text(monkeypatch):
+    monkeypatch.setattr(job_words, "dumped", mock.Mock(side_effect=AssertionError))
+    script = ShellPayload("cd /srv\n./dump 'all' > out", env={"SHARD": "1"}).to_json_bytes()
+    request = HttpPayload(url="https://shop.example/?a=1").to_json_bytes()
+    assert "args" in document_of(FIRST)
+    assert "command" in document_of(replace(FIRST, handler="shell", payload=script))
+    assert "http" in document_of(replace(FIRST, handler="http", payload=request))
+
+
+def test_jobs_of_one_handler_and_queue_ask_for_the_defaults_once():
+    client = mock.Mock(**{"apply_job.return_value.job": DEFAULTS})
+    jobs = [replace(FIRST, name=f"shop/job-{number}", priority=number) for number in (4, 5, 6)]
+    documents = list(export._documents(client, jobs, full=False))
+    assert [document.get("priority") for document in documents] == [4, None, 6]
+    assert client.apply_job.call_count == 1

@@ -38,8 +38,14 @@ START_LEAD = timedelta(seconds=3)
 NESTED: Mapping[str, Callable[..., Any]] = {"retry_policy": RetryPolicy, "notify": Notify}
 
 
-def build_job(name: str, options: Mapping[str, Any], default_zone: str | None = None) -> Job:
-    """Builds a job from a value for each of FIELDS.
+def build_job(
+    name: str,
+    options: Mapping[str, Any],
+    default_zone: str | None = None,
+    *,
+    more_schedules: Sequence[Schedule] = (),
+) -> Job:
+    """Builds a job from a value for each of FIELDS. `more_schedules` follow those of the options.
 
     Raises:
         SpecError: the values conflict, or one of them would be ignored.
@@ -49,7 +55,7 @@ def build_job(name: str, options: Mapping[str, Any], default_zone: str | None = 
         name=name,
         handler=handler,
         payload=payload,
-        schedules=tuple(schedules_of(options, default_zone)),
+        schedules=(*schedules_of(options, default_zone), *more_schedules),
         **attributes_of(ATTRIBUTE_FIELDS, job_parts.without_flag(options)),
     )
     check_params(job)
@@ -182,8 +188,8 @@ def _handler_work(options: Mapping[str, Any]) -> tuple[str, bytes]:
         if payload:
             check_json(payload)
         # A user's own handler may also be called notify. Only subscriptions use the built-in one.
-        subscribes = any(value for key, value in options.items() if key.startswith("notify_"))
-        if handler != NOTIFY_HANDLER or subscribes:
+        subscriptions = (value for key, value in options.items() if key.startswith("notify_"))
+        if handler != NOTIFY_HANDLER or any(subscriptions):
             check_built_in(handler, payload)
     return handler, payload
 

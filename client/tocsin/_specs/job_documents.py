@@ -393,8 +393,7 @@ def job_from(
         return None
     assert isinstance(name, str), "it was found to be text"
     try:
-        made = build_job(name, options, default_zone)
-        return replace(made, schedules=(*made.schedules, *each))
+        return build_job(name, options, default_zone, more_schedules=each)
     except (ValueError, TypeError) as error:
         faults.append(Fault("", with_keys(error)))
         return None
@@ -495,10 +494,10 @@ class _Reader:
         self, tree: Mapping[str, Any], fields: Sequence[Field], path: str
     ) -> dict[str, Any]:
         """Parses the value of each option. An omitted option gets its `unset` value."""
-        known = {field.key: field for field in fields}
         options = {field.key: field.unset for field in fields}
-        for key, field in known.items():
-            if tree.get(key) is None:
+        for field in [each for each in fields if each.key in tree]:
+            key = field.key
+            if tree[key] is None:
                 continue
             try:
                 options[key] = _parsed(field, tree[key])

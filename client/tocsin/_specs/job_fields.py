@@ -5,6 +5,7 @@ One row defines an option of `tocsin job create`, a key in job files, and what `
 """
 
 from dataclasses import KW_ONLY, dataclass
+from functools import cached_property
 from typing import Any
 
 from tocsin._specs import job_params
@@ -60,15 +61,20 @@ class Field:
     def flag(self) -> str:
         return "--" + (self.option or self.key).replace("_", "-")
 
-    @property
+    @cached_property
+    def path(self) -> tuple[str, ...]:
+        """The names that lead from a job to its `attribute`."""
+        return tuple(self.attribute.split("."))
+
+    @cached_property
     def unset(self) -> Any:
-        """The value of this field when it is omitted."""
+        """The value of this field when it is omitted. It is shared, so do not change it."""
         return {} if isinstance(self.kind, Pairs) else () if self.repeated else None
 
     def written(self, job: Job) -> Any:
         """The job's value as it appears in a job file; None or empty if it is not set."""
         value: Any = job
-        for name in self.attribute.split("."):
+        for name in self.path:
             value = getattr(value, name)
             if value is None:
                 return None

@@ -5,6 +5,7 @@ This is the inverse of `job_documents`.
 
 import base64
 import contextlib
+import functools
 import json
 import re
 from collections.abc import Mapping, Sequence
@@ -15,10 +16,11 @@ from typing import Any
 import yaml
 
 from tocsin import _scripts
-from tocsin._specs.job_documents import BadDocuments, read_documents
+from tocsin._specs.job_documents import BadDocuments
 from tocsin._specs.job_fields import ATTRIBUTE_FIELDS
 from tocsin._specs.job_parts import lists_in_payload
-from tocsin._specs.simple_yaml import Writer, looks_typed
+from tocsin._specs.read_back import read_back
+from tocsin._specs.simple_yaml import Writer
 from tocsin._specs.subscription_words import event_names
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin.params import today_zone
@@ -33,6 +35,9 @@ from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 
 NOTHING = "-"
 _UNSET: tuple[object, ...] = (None, "", [], {})
+# Some readers take such text for a number or null, unless it is quoted.
+_LOOKS_TYPED = re.compile(r"[-+0-9.eE]+|None|NONE")
+_OTHER_LINE_BREAK = re.compile("[\x85\u2028\u2029]")
 
 
 def words_of(job: Job) -> dict[str, str]:
@@ -40,7 +45,12 @@ def words_of(job: Job) -> dict[str, str]:
 
     Of the keys that describe what to run, only those that apply to this job are included.
     """
-    values = {"schedules": None, "after": None, **_work(job), **_attributes(job)}  # in this order
+    values = {
+        "schedules": None,
+        "after": None,
+        **_work(job),
+        **written_attributes(job),
+    }  # in this order
     if job.notify is not None and job.notify.events:
         values["notify_on"] = sorted(event_names(job.notify))
     return {key: _text(value) for key, value in values.items()}
@@ -61,8 +71,13 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
     Raises:
         ValueError: no document can express the job; the message says why.
     """
+    return document_without(job, None if defaults is None else written_attributes(defaults))
+
+
+def document_without(job: Job, defaults: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Like `document_of`, for the `written_attributes` of defaults that many jobs share."""
     job = _with_own_shell(with_own_days(job))
-    usual = _attributes(defaults) if defaults is not None else {}
+    usual = dict(defaults or {})
     if job.needs:
         usual.pop("overlap", None)  # With needs, the default is another.
     for key in _chosen_policies(job):
@@ -73,7 +88,7 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
         job = replace(job, hold_key=False)
     written = {
         key: value
-        for key, value in _attributes(job).items()
+        for key, value in written_attributes(job).items()
         if value not in _UNSET and value != usual.get(key) and key not in left_out
     }
     for key, required in (("on_excluded", job.exclusions), ("max_per_key", job.concurrency_key)):
@@ -85,11 +100,11 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
     for work in _work_forms(job):
         document = {"job": job.name, **work, **written}
         try:
-            (read,) = read_documents({"export": dumped(document)})
+            read = read_back(document, dumped)
         except BadDocuments as error:
             why = why or str(error)
             continue
-        if (read.job.handler, read.job.payload) == (job.handler, job.payload):
+        if (read.handler, read.payload) == (job.handler, job.payload):
             return document
     raise ValueError(f"job {job.name} cannot be written as a document: {why}")
 
@@ -140,8 +155,8 @@ class _Dumper(yaml.SafeDumper):
 
 def _represented(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
     """Writes multi-line text as a block, and quotes text that looks like a number or null."""
-    style = "|" if "\n" in text.strip() else "'" if looks_typed(text) else None
-    if re.search("[\x85\u2028\u2029]", text):
+    style = "|" if "\n" in text.strip() else "'" if _LOOKS_TYPED.fullmatch(text) else None
+    if _OTHER_LINE_BREAK.search(text):
         style = '"'  # YAML reads these as line breaks unless they are escaped.
     return dumper.represent_scalar("tag:yaml.org,2002:str", text, style=style)
 
@@ -170,11 +185,16 @@ def _reduced(request: Any) -> Any:
     """An HTTP request without the fields that have their default values."""
     if not isinstance(request, dict):
         return request
-    usual = json.loads(HttpPayload(url="http://x", timeout_s=None).to_json_bytes())
+    usual = _usual_request()
     return {key: value for key, value in request.items() if usual.get(key, ...) != value}
 
 
-def _attributes(job: Job) -> dict[str, Any]:
+@functools.cache
+def _usual_request() -> Any:
+    return json.loads(HttpPayload(url="http://x", timeout_s=None).to_json_bytes())
+
+
+def written_attributes(job: Job) -> dict[str, Any]:
     """The written form of everything but the handler and the payload."""
     return {
         "schedules": [written_schedule(schedule) for schedule in job.schedules],

@@ -1,10 +1,11 @@
 """Writes simple data as PyYAML does, about twenty times as fast.
 
-PyYAML decides how each unusual scalar is written, and writes any document that needs more than one
-line for a scalar. tests/test_simple_yaml.py compares the two.
+PyYAML itself writes any document that has unusual text, such as control characters or lines that
+end in spaces. tests/test_simple_yaml.py compares the two.
 """
 
 import functools
+import io
 import re
 from typing import Any
 
@@ -14,9 +15,11 @@ SCALARS_KEPT = 4_096
 KEY_CHARS_MAX = 64  # PyYAML writes a much longer key on its own line.
 
 _TEXT_TAG = "tag:yaml.org,2002:str"
-# Text without any of YAML's punctuation in a place where it has a meaning.
-_UNPUNCTUATED = re.compile(r"[\w/](?:[!-9;-~]|:(?=[!-~])| (?=[ -\"$-~]))*", re.ASCII)
-_NOT_TEXT = re.compile(r"[-+0-9.eE]+|None|NONE")
+# Text with a space at either end, or with YAML's punctuation in a place where it has a meaning.
+_PUNCTUATED = re.compile(r"""^(?:---|\.\.\.|[ #,\[\]{}&*!|>'"%@`]|[?-](?: |$))|:(?: |$)| #| $""")
+_SINGLE_SPACE = re.compile("(?<=[^ ]) (?=[^ ])")
+# A block with these needs more than `|` or `|-`, or is impossible.
+_UNUSUAL_BLANKS = re.compile(r"\A[ \n]| \n| \Z|\n\n\Z")
 
 
 class _NotSimple(Exception):
@@ -27,13 +30,13 @@ class Writer:
     """Writes block style, with Unicode as it is and the keys in their order.
 
     Args:
-        dumper: It may quote more text than `SafeDumper` only if that `looks_typed`.
+        dumper: It may differ from `SafeDumper` in the style that it chooses for text.
         width: The column after which PyYAML folds a line.
     """
 
     def __init__(self, dumper: type[yaml.SafeDumper], width: int) -> None:
         self._dumper, self._width = dumper, width
-        self._resolve = yaml.resolver.Resolver().resolve
+        self._rules: Any = dumper(io.StringIO())
         self._short_scalar = functools.lru_cache(SCALARS_KEPT, typed=True)(self._scalar)
 
     def dump(self, data: Any) -> str:
@@ -58,7 +61,7 @@ class Writer:
                 if item and type(item) in (dict, list):
                     self._block(item, f"{start}- ", f"{indent}  ", lines)
                 else:
-                    lines.append(self._line(f"{start}- ", item))
+                    lines.append(self._entry(f"{start}- ", item, indent))
                 start = indent
             return
         if type(data) is not dict:
@@ -72,12 +75,15 @@ class Writer:
                 inner = indent if type(value) is list else f"{indent}  "
                 self._block(value, inner, inner, lines)
             else:
-                lines.append(self._line(f"{head} ", value))
+                lines.append(self._entry(f"{head} ", value, indent))
             start = indent
 
-    def _line(self, head: str, value: Any) -> str:
+    def _entry(self, head: str, value: Any, indent: str) -> str:
+        """The lines of a scalar or an empty collection that follows `head`."""
         kind = type(value)
         if kind is str:
+            if "\n" in value:
+                return head + self._literal(value, f"{indent}  ")
             text = self._short_scalar(value) if len(value) <= self._width else self._scalar(value)
         elif kind in (dict, list, int):
             text = str(value)
@@ -87,21 +93,41 @@ class Writer:
             text = self._short_scalar(value) if value else self._scalar(value)  # -0.0 equals 0.0
         else:
             raise _NotSimple
-        # A line is folded at a space, or anywhere between double quotes.
-        if len(head) + len(text) > self._width and (" " in text or text.startswith('"')):
-            raise _NotSimple
+        if len(head) + len(text) > self._width:
+            return self._folded(head, text, f"{indent}  ")
         return f"{head}{text}\n"
 
+    def _folded(self, head: str, text: str, indent: str) -> str:
+        """Starts a new line at the first single space after the width."""
+        if text.startswith(("' ", '"')) or text.endswith(" '"):
+            raise _NotSimple
+        lines = []
+        while space := _SINGLE_SPACE.search(text, max(0, self._width + 1 - len(head))):
+            lines.append(f"{head}{text[: space.start()]}\n")
+            head, text = indent, text[space.end() :]
+        return "".join([*lines, f"{head}{text}\n"])
+
+    def _literal(self, text: str, indent: str) -> str:
+        """Text of several lines as a `|` block."""
+        lines = text.removesuffix("\n").split("\n")
+        is_printable = all(map(str.isprintable, lines))
+        if self._style(text) != "|" or not is_printable or _UNUSUAL_BLANKS.search(text):
+            raise _NotSimple
+        header = "|\n" if text.endswith("\n") else "|-\n"
+        return header + "".join(f"{indent}{line}\n" if line else "\n" for line in lines)
+
     def _scalar(self, value: str | float | None) -> str:
-        if isinstance(value, str):
-            if not value.isprintable():
-                raise _NotSimple
-            if _UNPUNCTUATED.fullmatch(value) and not looks_typed(value):
-                is_text = self._resolve(yaml.ScalarNode, value, (True, False)) == _TEXT_TAG
-                return value if is_text else "'" + value.replace("'", "''") + "'"
-        return self._dump([value], 1 << 30).removeprefix("- ").removesuffix("\n")
+        if not isinstance(value, str) or not value:
+            return self._dump([value], 1 << 30).removeprefix("- ").removesuffix("\n")
+        style = self._style(value)
+        if style not in (None, "'") or not value.isprintable():
+            raise _NotSimple
+        is_text = self._rules.resolve(yaml.ScalarNode, value, (True, False)) == _TEXT_TAG
+        if is_text and not style and not _PUNCTUATED.search(value):
+            return value
+        return "'" + value.replace("'", "''") + "'"
 
-
-def looks_typed(text: str) -> bool:
-    """Whether some reader might take the text for a number or null, unless it is quoted."""
-    return _NOT_TEXT.fullmatch(text) is not None
+    def _style(self, text: str) -> str | None:
+        """The kind of quotes or block that the dumper asks for, if any."""
+        node: yaml.ScalarNode = self._rules.represent_data(text)
+        return node.style

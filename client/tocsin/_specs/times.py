@@ -150,6 +150,7 @@ def known_zone(zone: str) -> tzinfo:
         ) from error
 
 
+@functools.lru_cache(maxsize=1024)
 def shown_duration(value: timedelta | None) -> str:
     """Exact text that `tocsin.schedule.duration` reads back: 90 s is `1m30s`; None is `-`."""
     if value is None:

@@ -3,6 +3,7 @@
 import enum
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from tocsin._input.files import parse_payload
@@ -102,7 +103,7 @@ class Choice:
     without: tuple[enum.StrEnum, ...] = ()
     groups: tuple[str, ...] = ()  # words for several members, which `parse` returns unchanged
 
-    @property
+    @cached_property
     def names(self) -> list[str]:
         members = [member.lower() for member in self.members if member not in self.without]
         return [*self.groups, *members[1:]]

@@ -5,6 +5,7 @@ bytes are canonical (sorted keys, no blanks, UTF-8), so that importing the same 
 the same payload and changes nothing. Nothing here runs a command or looks at the machine.
 """
 
+import functools
 import json
 import re
 import shlex
@@ -147,10 +148,7 @@ class ShellPayload:
             raise ShellPayloadError(f"command: the #! line is longer than {limit} characters")
         if len(self.shell) > limit:
             raise ShellPayloadError(f"shell: is longer than {limit} characters")
-        try:
-            shlex.split(self.shell if _scripts.has_options(self.shell) else "")
-        except ValueError as error:
-            raise ShellPayloadError(f"shell: cannot be split into words ({error})") from None
+        _check_words(self.shell)
 
     def to_json_bytes(self) -> bytes:
         """The canonical bytes; equal payloads give equal bytes."""
@@ -198,6 +196,14 @@ class ShellPayload:
 
 _KEY_ORDER = tuple(each.name for each in fields(ShellPayload))
 _KEYS = frozenset(_KEY_ORDER)
+
+
+@functools.lru_cache(maxsize=64)  # Splitting is slow, and nearly all jobs have the same shell.
+def _check_words(shell: str) -> None:
+    try:
+        shlex.split(shell if _scripts.has_options(shell) else "")
+    except ValueError as error:
+        raise ShellPayloadError(f"shell: cannot be split into words ({error})") from None
 
 
 def _check_parts_command(text: str) -> None:
