@@ -554,7 +554,8 @@ ATTRIBUTE_FIELDS = (
         "Whether a success makes up for earlier times. If not, every time gets its own run, and "
         "stays listed until it succeeds.",
         attribute="latest_only",
-        default="yes, unless the job is given its time, has listed parts or is in a pipeline",
+        default="yes, unless the job is given its time or has listed parts; in a pipeline, failed "
+        "times stay listed, but missed ones still merge",
     ),
     Field(
         "day_zone",
