@@ -470,9 +470,10 @@ class Dispatcher(LeaderLoop):
         if placement is not self._placement:
             return  # the batches belong to an earlier term
         for batch in batches:
-            placement.settle(batch)
+            has_requeued = placement.settle(batch)
             self.sessions.reconsider(batch.session)
-            self._wake.set()
+            if has_requeued or batch.session.has_backlog or placement.has_work():
+                self._wake.set()
 
     def _assign_all(self, batches: Iterable[Batch], results: Iterable[Result]) -> None:
         answers = iter(results)

@@ -89,7 +89,9 @@ def jobs_of(commands: Commands, now_ms: int) -> set[str]:
 
 def succeeding(state: State, reports: Commands) -> dict[str, Run]:
     """By name, the leased runs that succeed with these reports and have a follower or a key."""
-    found = {}
+    found: dict[str, Run] = {}
+    if not (state.dependants or state.key_limits):
+        return found
     for name, token in _successes(reports):
         if state.leases.get(name) != token:
             continue
