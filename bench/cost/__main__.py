@@ -72,8 +72,8 @@ def _count(shape: str, *, version: str) -> Counts:
 def _show(shape: str, counts: Counts, base: Counts, *, top: int) -> None:
     for unit, functions in counts.items():
         print(
-            f"{shape:8}{sum(functions.values()):10,.1f} {unit:9} per run, "
-            f"{budget.ratio(functions, base[unit]):.3f} of {sum(base[unit].values()):,.1f}",
+            f"{shape:8}{sum(functions.values()):10,.2f} {unit:9} per run, "
+            f"{budget.ratio(functions, base[unit]):.3f} of {sum(base[unit].values()):,.2f}",
             flush=True,
         )
         if top:

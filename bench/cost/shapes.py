@@ -10,39 +10,36 @@ import logging
 import os
 import random
 import sys
+import tempfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from pathlib import Path
 from unittest import mock
 
-from bench._worker_layout import HAS_FOLDERS
 from bench._workload import Workload
-from bench.cost.counting import Counts, counting
-from tocsin import AsyncClient, Context, Cron, Job, Worker
-from tocsin._transport.channel import Router
+from bench.cost.cluster import Cluster, RaftCluster
+from bench.cost.counting import Counts
+from tocsin import AsyncClient, Context, Cron, Job, OverlapPolicy, Worker
 from tocsin_node.core.model import RunState
-from tocsin_node.embedded.cluster import EmbeddedCluster
-
-if TYPE_CHECKING or HAS_FOLDERS:
-    from tocsin.worker._attempts._attempt import Environment
-else:
-    from tocsin.worker._attempt import Environment
 
 DUE = datetime(2027, 1, 1, 2, tzinfo=UTC)
 DUE_S = 36  # on the loop's clock; by then, even the slowest pace has had a heartbeat
 BEFORE_S = 6  # counted too, so that preparing for a due time is not free
 AFTER_S = 4  # in which all runs must have succeeded
+TRIGGERS_PER_S = 28
+TASK_S = 0.01  # how long a triggered run takes, so that some triggers find their task busy
 
 
 @dataclass(frozen=True, kw_only=True)
 class Shape:
-    """Jobs that are due in the same second, and the workers that run them."""
+    """Jobs that are due in the same second, or one that is triggered, and their workers."""
 
     jobs: Sequence[Job]
     workers: Sequence[Sequence[str]]  # the queues of each
     slots: int
     counts_bytecodes: bool = True
+    triggers: int = 0
 
 
 def _slots() -> Shape:
@@ -68,70 +65,48 @@ def _hour(teams: int, *, counts_bytecodes: bool) -> Shape:
     )
 
 
+def _sparse() -> Shape:
+    task = Job(name="task", handler="noop", overlap_policy=OverlapPolicy.ALLOW)
+    return Shape(jobs=[task], workers=[["default"]], slots=8, triggers=2 * TRIGGERS_PER_S)
+
+
 SHAPES: dict[str, Callable[[], Shape]] = {
     "slots": _slots,
     "herd": _herd,
     "hour": lambda: _hour(200, counts_bytecodes=True),
     "hour-x4": lambda: _hour(800, counts_bytecodes=False),
+    "sparse": _sparse,
 }
-
-
-class _Cluster(EmbeddedCluster):
-    """An embedded cluster that skips from timer to timer, and never waits in real time."""
-
-    def __init__(self) -> None:
-        super().__init__(nodes=3, now_ms=int(DUE.timestamp() - DUE_S) * 1_000, patience_s=0)
-        self._sessions: list[asyncio.Task[None]] = []
-
-    def wall_ms(self) -> int:
-        return self._base_ms + self.elapsed_ms()
-
-    def _idle(self, timeout: float | None) -> float | None:
-        return timeout
-
-    async def start_nodes(self) -> None:
-        for node_id in self.addresses:
-            self._start_node(node_id)
-        await self._elect(self.up[0])
-
-    def router(self) -> Router:
-        return Router(self.addresses, dial=self.wire.dial, wall_ms=self.wall_ms)
-
-    def serve(self, worker: Worker) -> None:
-        environment = Environment(
-            clock=self.loop.time, now=lambda: datetime.fromtimestamp(self.wall_ms() / 1_000, UTC)
-        )
-        session = worker._open(self.router, environment=environment)
-        self._sessions.append(asyncio.create_task(session.run()))
-
-    def success_count(self) -> int:
-        runs = self._leader().group.replica.state.runs.values()
-        return sum(run.state is RunState.SUCCEEDED for run in runs)
 
 
 def main() -> None:
     random.seed(0)
     gc.disable()  # The collector would run finalizers at arbitrary points.
-    cluster = _Cluster()
-    with mock.patch("time.monotonic", cluster.loop.time):
-        try:
-            counts = cluster.loop.run_until_complete(_count(cluster, SHAPES[sys.argv[1]]()))
-        finally:
-            logging.disable()  # Each unfinished task would be reported, and bury an error.
+    shape, now_ms = SHAPES[sys.argv[1]](), int(DUE.timestamp() - DUE_S) * 1_000
+    with tempfile.TemporaryDirectory(prefix="tocsin-cost-") as folder:
+        cluster = RaftCluster(now_ms, Path(folder)) if shape.triggers else Cluster(now_ms)
+        with mock.patch("time.monotonic", cluster.loop.time):
+            try:
+                counts = cluster.loop.run_until_complete(_count(cluster, shape))
+            finally:
+                logging.disable()  # Each unfinished task would be reported, and bury an error.
     print(json.dumps(counts), flush=True)
     os._exit(0)  # Stopping thousands of workers would only take time.
 
 
-async def _count(cluster: _Cluster, shape: Shape) -> Counts:
-    runs = len(shape.jobs)
+async def _count(cluster: Cluster, shape: Shape) -> Counts:
+    runs = shape.triggers or len(shape.jobs)
     handled = 0
 
     async def handler(context: Context, number: int = 0, data: str = "") -> None:
         nonlocal handled
         handled += 1
+        if shape.triggers:
+            await asyncio.sleep(TASK_S)
 
     await cluster.start_nodes()
-    await AsyncClient(cluster.router()).apply_jobs(shape.jobs)
+    client = AsyncClient(cluster.router())
+    await client.apply_jobs(shape.jobs)
     handlers = sorted({job.handler for job in shape.jobs})
     for number, queues in enumerate(shape.workers):
         worker = Worker(queues=queues, slots=shape.slots, worker_id=f"worker{number}")
@@ -140,14 +115,26 @@ async def _count(cluster: _Cluster, shape: Shape) -> Counts:
         cluster.serve(worker)
         await asyncio.sleep(0.001)
 
-    await asyncio.sleep(DUE_S - BEFORE_S - cluster.loop.time())
-    with counting(runs=runs, bytecodes=shape.counts_bytecodes) as counts:
-        await asyncio.sleep(BEFORE_S + AFTER_S)
+    await asyncio.sleep(1 if shape.triggers else DUE_S - BEFORE_S - cluster.loop.time())
+    with cluster.counting(runs=runs, bytecodes=shape.counts_bytecodes) as counts:
+        if shape.triggers:
+            await _trigger(client, shape)
+        else:
+            await asyncio.sleep(BEFORE_S + AFTER_S)
 
-    succeeded = cluster.success_count()
-    if not handled == succeeded == runs:
-        raise RuntimeError(f"{runs} jobs had {handled} calls and {succeeded} successes")
+    states = cluster.run_states()
+    if handled != runs or not len(shape.jobs) <= states[RunState.SUCCEEDED] == states.total():
+        raise RuntimeError(f"{runs} runs had {handled} calls, and ended as {states}")
     return counts
+
+
+async def _trigger(client: AsyncClient, shape: Shape) -> None:
+    """Triggers a task with random gaps, as web requests do, and lets the last run end."""
+    (task,), gaps = shape.jobs, random.Random(1)
+    for _ in range(shape.triggers):
+        await asyncio.sleep(gaps.expovariate(TRIGGERS_PER_S))
+        await client.trigger(task.name)
+    await asyncio.sleep(10 * TASK_S)
 
 
 if __name__ == "__main__":
