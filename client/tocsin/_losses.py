@@ -16,8 +16,8 @@ class Losses:
         archived_run_count: The runs that are erased from the archive. It also has the finished
             runs that are still in memory.
         kept_run_count: The runs that stay in the archive until they expire.
-        is_lower_bound: The archive may hold more runs than were counted.
-        waiting_run_count: A deleted job's other waiting runs, such as held or snoozed ones.
+        is_lower_bound: The archive may have more runs than were counted.
+        waiting_run_count: A deleted job's other waiting runs, such as paused or snoozed ones.
         owed_count: A deleted job's unfinished runs and undone work, without the times of a
             latest-only job. A deploy retires a job that has any.
     """

@@ -211,7 +211,7 @@ class ArchiveStatus:
         enabled: Its `archive.enabled`.
         size_bytes: The space that its records take.
         max_size_bytes: Its `archive.size`, or less if the disk has no room for that.
-        reach: How far back it holds the runs of every namespace.
+        reach: How far back it has the runs of every namespace.
         lag: How long the oldest unwritten log entry has waited.
         gap_count: The periods from which it may lack records.
     """

@@ -108,7 +108,7 @@ class GridRow:
     Attributes:
         job: The job's name.
         level: 0 without an upstream job in the grid, otherwise one more than the highest of those.
-        scheduled: It has a schedule. Otherwise its cells hold its stored runs.
+        scheduled: It has a schedule. Otherwise its cells show its stored runs.
         cells: One for each column.
         gap_notes: Describes the times that never ran because the job was deleted.
     """

@@ -111,7 +111,7 @@ class QueueDemand:
     Attributes:
         name: The queue.
         ready_count: Runs that a free worker could start now. It leaves out those that a pause, a
-            limit, a concurrency key, another run of the job or a delay holds back.
+            limit, a concurrency key, another run of the job or a delay keeps waiting.
         running_count: The number of leased runs.
         upcoming_count: Occurrences and retries that come due within the lookahead, unless their
             queue or namespace is paused.

@@ -155,7 +155,7 @@ WORK_FIELDS = (
     Field(
         "secret_env",
         Pairs("NAME=SECRET"),
-        "Environment variable for --command, set to a secret that the worker holds.",
+        "Environment variable for --command, set to a secret that the worker has.",
         requires="command",
     ),
     Field(
@@ -217,7 +217,7 @@ WORK_FIELDS = (
     Field(
         "secret_headers",
         Pairs("NAME=SECRET"),
-        "Request header for --url, set to a secret that the worker holds.",
+        "Request header for --url, set to a secret that the worker has.",
         requires="url",
         option="secret_header",
     ),
@@ -278,14 +278,14 @@ WORK_FIELDS = (
     Field(
         "poll_url_json",
         Text("PATH"),
-        "With --poll-until, the JSON value of the 202 that holds the status URL.",
+        "With --poll-until, the JSON value of the 202 that has the status URL.",
         default="the Location header",
         requires="url",
     ),
     Field(
         "poll_url_header",
         Text("NAME"),
-        "With --poll-until, the header of the 202 that holds the status URL.",
+        "With --poll-until, the header of the 202 that has the status URL.",
         requires="url",
     ),
     Field(
@@ -536,7 +536,7 @@ ATTRIBUTE_FIELDS = (
     Field(
         "pause_after_failures",
         Number(1, 1_000),
-        "Pause and hold the job after N failed runs in a row.",
+        "Pause the job after N failed runs in a row.",
         attribute="pause_after_failures",
         default="never",
     ),

@@ -37,7 +37,7 @@ def reschedule(
     """Change when a triggered run is due. It keeps its name and arguments.
 
     --now also starts the next attempt of any run that waits for a retry. Otherwise, a run that has
-    started or finished is refused. A hold on its job still applies. With --key, name the job.
+    started or finished is refused. A pause of its job still applies. With --key, name the job.
 
     \b
     Examples:

@@ -177,7 +177,7 @@ def _shown_problem(found: NamespaceUsage) -> str:
 def demand(settings: Settings, /, *, name: str | None, lookahead: timedelta, stale: bool) -> None:
     """Show how much work queues have for workers, now and soon. Use it to scale workers.
 
-    READY leaves out runs that a pause, a limit, a concurrency key or a delay holds back. UPCOMING
+    READY leaves out runs that wait for a pause, a limit, a concurrency key or a delay. UPCOMING
     runs come due within the lookahead, and PEAK is their busiest minute, capped by the limits.
 
     \b

@@ -73,7 +73,7 @@ def serving_options(command: _F) -> _F:
         option(
             "--prefetch/--no-prefetch",
             default=None,
-            help="Hold about 20 ms of short runs beyond the slots.  "
+            help="Reserve about 20 ms of short runs beyond the slots.  "
             "[default: $TOCSIN_PREFETCH, or yes]",
         ),
         option(

@@ -38,7 +38,7 @@ BACKUP_LAG_MAX = 100
         "member": ("tocsin.cli.member", "List, add and remove nodes."),
         "resume": ("tocsin.cli.resume", "Review and end the pause of a restore."),
         "tzdata": ("tocsin.cli.tzdata", "Update the time zone database."),
-        "upgrade": ("tocsin.cli.upgrade", "Finalize an upgrade whose schema is held."),
+        "upgrade": ("tocsin.cli.upgrade", "Finalize an upgrade whose schema is pinned."),
     },
 )
 @global_options

@@ -75,7 +75,7 @@ def refresh(
 @global_options
 @pass_settings
 def connection(settings: Settings, /) -> None:
-    """Print a connection file: the cluster's addresses, CAs and issuers. It holds no secret.
+    """Print a connection file: the cluster's addresses, CAs and issuers. It has no secret.
 
     \b
     Examples:

@@ -11,10 +11,10 @@ NEWEST_SCHEMA = 14  # of this release's nodes, which may not be installed
 @click.group()
 @global_options
 def upgrade() -> None:
-    """Finalize an upgrade whose schema is held.
+    """Finalize an upgrade whose schema is pinned.
 
     While a node runs with TOCSIN_HOLD_SCHEMA, the cluster keeps its log format, and can go back to
-    the previous release. tocsin doctor shows the hold.
+    the previous release. tocsin doctor shows the pin.
 
     \b
     Examples:

@@ -152,7 +152,7 @@ worker.add_command(run_python)
 def list_(settings: Settings, /, **options: Any) -> None:
     """List the workers connected to the leader, and lost workers.
 
-    A lost worker is disconnected but still holds leases. It is listed as lost until it reconnects
+    A lost worker is disconnected but still has leases. It is listed as lost until it reconnects
     or its leases expire. A stuck slot is taken by a handler that did not stop when its attempt was
     given up. Restart the worker to free it. A failing worker keeps failing runs that other workers
     complete, and is used last.

@@ -161,7 +161,7 @@ class ClusterCalls(ServiceCalls):
         return max(ranks, key=ranks.__getitem__) if ranks else await self._pool.endpoints.choose()
 
     async def finalize_upgrade(self) -> int:
-        """Switches a cluster that holds its schema to the newest one. This cannot be undone.
+        """Switches a cluster from its pinned schema to the newest one. This cannot be undone.
 
         Returns:
             The schema that the cluster now uses.

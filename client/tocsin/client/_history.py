@@ -64,7 +64,7 @@ class HistoryCalls(ServiceCalls):
         """Erases the archived runs and definitions of a namespace that has no jobs. For admins.
 
         Returns:
-            Whether the archive may have held any. With `validate_only`, nothing is erased.
+            Whether the archive may have had any. With `validate_only`, nothing is erased.
 
         Raises:
             AlreadyExists: The namespace has a job.

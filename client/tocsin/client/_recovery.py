@@ -26,7 +26,7 @@ class RecoveryCalls(ServiceCalls):
         request_id: str | None = None,
         validate_only: bool = False,
     ) -> Job:
-        """Creates a deleted job again, paused with a hold.
+        """Creates a deleted job again, paused so that none of its runs starts.
 
         Its past `at` times do not run, and its upstream jobs need not exist.
 
@@ -34,7 +34,7 @@ class RecoveryCalls(ServiceCalls):
             job: The job as it was. It keeps its `occurrence_run_count`, and the cause and note of
                 its pause, if it had one.
             anchor_time: When it was first created. Its intervals count from then.
-            keep_pause: Remember whether its pause was a hold, and when it ends, for `end_restore`.
+            keep_pause: Remember what its pause stopped, and when it ends, for `end_restore`.
             delay_start_time: From when its `fixed_delay` counts.
 
         Raises:

@@ -115,7 +115,7 @@ class ShardCalls(ServiceCalls):
         Args:
             namespaces: From 1 to 1,000 names.
             to: The ID of the target shard.
-            force: End the attempts that would otherwise hold up the move.
+            force: End the attempts that would otherwise delay the move.
             allow_older_workers: Move them from home although workers that serve only home have
                 served their queues in the last 30 days.
             validate_only: Only check the request, and return the planned move.

@@ -19,7 +19,7 @@ class WorkerCalls(ServiceCalls):
         """Returns the workers that are connected to the leader, sorted by ID.
 
         Args:
-            with_lost: Include disconnected workers that still hold leases.
+            with_lost: Include disconnected workers that still have leases.
             queue: Only the workers of this queue. The queues of a lost worker are not known.
             gone: Instead, return the last 10 workers of each queue that have left the present
                 leader within 7 days.

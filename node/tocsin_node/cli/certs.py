@@ -57,7 +57,7 @@ def create(settings: Settings, /, *, folder: Path, days: int) -> None:
     "--folder",
     type=click.Path(path_type=Path, file_okay=False),
     default=".",
-    help="The folder from tocsin cluster init, which holds ca.key.  [default: the current one]",
+    help="The folder from tocsin cluster init, which has ca.key.  [default: the current one]",
 )
 @days_option
 @global_options
@@ -96,7 +96,7 @@ def issue(settings: Settings, /, *, node_id: str, host: str, folder: Path, days:
 @global_options
 @pass_settings
 def renew(settings: Settings, /, *, folder: Path, days: int) -> None:
-    """Reissue the node certificates in FOLDER, which holds ca.key, and print the changed files.
+    """Reissue the node certificates in FOLDER, which has ca.key, and print the changed files.
 
     Keys stay the same. Copy the changed files to the nodes in any order; a running node loads them
     without a restart. The CA is extended too if it is near its end. Host names come from -c, else

@@ -98,7 +98,7 @@ def restore(
     far above every fencing token issued so far, and its first entry ends all leases. Nodes and
     workers from before the restore are rejected. Changes made after the backup are lost;
     occurrences due since then run late. No run starts until tocsin cluster resume, because the
-    backup can hold work that was since done or cancelled. A node's shards are restored together.
+    backup can have work that was since done or cancelled. A node's shards are restored together.
 
     All nodes must start from identical data. On several machines, restore one node first, then copy
     the same file to each other machine and pass the --at and --incarnation values that it printed.

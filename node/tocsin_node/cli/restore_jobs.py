@@ -43,7 +43,7 @@ def restore_jobs(
 ) -> None:
     """Create the jobs of a namespace that are in the backup FILE, but not in the running cluster.
 
-    The jobs come back paused and held, with their calendars. Nothing is overwritten. Each step
+    The jobs come back paused, with their calendars. Nothing is overwritten. Each step
     prints its plan and asks, and is safe to repeat. Without a terminal, it needs --yes.
 
     This needs as much memory as a node. Exit code: 1 if the cluster refuses any item.

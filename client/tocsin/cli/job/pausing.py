@@ -25,8 +25,8 @@ _names = click.argument(
 @click.option(
     "--hold/--schedule-only",
     default=True,
-    help="Also hold triggers, waiting runs, timers, retries and runs created by --after, or let "
-    "them start.  [default: hold]",
+    help="Also keep triggers, waiting runs, timers, retries and runs created by --after from "
+    "starting, or let them start.  [default: hold]",
 )
 @until_option
 @silent_option
@@ -68,7 +68,7 @@ def pause(
 @click.option(
     "--skip",
     is_flag=True,
-    help="Skip the scheduled times that came due, and cancel the held runs of scheduled times. "
+    help="Skip the scheduled times that came due, and cancel the waiting runs of scheduled times. "
     "Timers, triggered runs and their followers are kept.",
 )
 @global_options
@@ -76,7 +76,7 @@ def pause(
 def resume(settings: Settings, /, *, names: Sequence[str], skip: bool) -> None:
     """Resume jobs, in the order given, stopping at the first error.
 
-    Held runs start, and the misfire policy applies to the occurrences that came due during the
+    Waiting runs start, and the misfire policy applies to the occurrences that came due during the
     pause. If an edit has skipped some, the command names the repair that runs them.
 
     \b

@@ -30,7 +30,8 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool, yes: bool) -> 
     At a terminal it asks before it cancels. It is safe to repeat.
 
     It also updates the waiting runs that have kept an earlier definition. If it cannot, it
-    names the run and exits with 1. During a pause, it then holds the job.
+    names the run and exits with 1. During a pause, it then pauses the job itself, so that
+    none of its runs starts.
 
     It also names the runs that keep a list of parts. Check those if the deploy changed the code or
     data of a listing.
