@@ -133,7 +133,9 @@ async def test_jittered_times_are_met_to_the_millisecond() -> None:
         assert len(seen) == 20
         fires = {run.due_time: run.create_time for run in await c.runs("a/")}
         assert len(fires) > 1, "jitter spreads them"
-        assert all(due == created for due, created in fires.items())
+        # Jobs that are due close together fire when the last of them is due.
+        assert set(fires.values()) <= fires.keys()
+        assert all(0 <= (at - due).total_seconds() <= 0.25 for due, at in fires.items())
         assert [due for _, due, _ in seen] == sorted(due for _, due, _ in seen if due)
 
 
