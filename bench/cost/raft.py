@@ -21,6 +21,8 @@ LINK_S = 0.000_2  # in one direction
 SYNC_S = 0.001
 SEGMENT_BYTES = 1024 * 1024  # the default would take time to allocate
 
+_transport: Any = pysyncobj.transport
+
 
 class Group:
     """Builds the engines of one cluster.
@@ -86,7 +88,7 @@ class _Syncer:
         self._writer.close()
 
 
-class _Links(pysyncobj.transport.Transport):  # type: ignore[misc]
+class _Links(_transport.Transport):  # type: ignore[misc]
     """Stands in for `Transport`. Messages are encoded as usual, and arrive after `LINK_S`."""
 
     # The engine sets these.
