@@ -34,6 +34,7 @@ from tests.product_sim.swarm import (
     twins,
     undoing,
     waiting_changes,
+    waits,
     watched,
 )
 from tests.product_sim.swarm.bad_deploys import twins as bad_deploys
@@ -195,7 +196,7 @@ class Swarm(simulation.Simulation):
         self._draw_work()
         self._draw_site()
         self._draw_access()
-        self.actions += undoing.in_some_seeds(self.seed)
+        self.actions += undoing.in_some_seeds(self.seed) + waits.in_some_seeds(self.seed)
 
     def _draw_work(self):
         rng = self.rng
