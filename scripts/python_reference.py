@@ -71,8 +71,9 @@ def exports(module_name: str) -> dict[str, Any]:
     module = importlib.import_module(f"tocsin.{module_name}")
     defined = [
         name
-        for name, value in vars(module).items()
-        if getattr(value, "__module__", "") == module.__name__ and not name.startswith("_")
+        for name in list(vars(module))
+        if not name.startswith("_")
+        and getattr(getattr(module, name), "__module__", "") == module.__name__
     ]
     found = {}
     for name in dict.fromkeys([*defined, *getattr(module, "__all__", ())]):

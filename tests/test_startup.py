@@ -108,7 +108,31 @@ def test_an_application_that_declares_jobs_loads_neither_the_client_nor_yaml(tmp
     (tmp_path / "shop.py").write_text(APPLICATION)
     monkeypatch.chdir(tmp_path)
     unused = {"grpc", "yaml", "multiprocessing", "tocsin.client._async", "tocsin._deploy"}
+    unused |= {"asyncio", "google.protobuf", "tocsin.types._runs", "tocsin._supervisor"}
     assert loaded_by("shop") & unused == set()
+
+
+def test_a_worker_that_lacks_one_of_its_modules_fails_before_it_serves(tmp_path):
+    (tmp_path / "shop.py").write_text(APPLICATION)
+    program = (
+        "import sys, shop, tocsin._lazy_imports as imports\n"
+        "sys.modules['tocsin._supervisor.run'] = None\n"
+        "imports.load_for_worker()"
+    )
+    command = [sys.executable, "-c", program]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert "ModuleNotFoundError: import of tocsin._supervisor.run" in done.stderr
+
+
+def test_a_type_has_its_public_module_however_it_is_first_loaded():
+    program = (
+        "import tocsin.types as types; from tocsin.types._runs import Run\n"
+        "assert Run.__module__ == 'tocsin.types'\n"
+        "print(*{getattr(types, name).__module__ for name in types.__all__})"
+    )
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert [name for name in modules if name.startswith("tocsin.types.")] == []
 
 
 def test_threads_can_send_their_first_triggers_at_once(node, tmp_path):

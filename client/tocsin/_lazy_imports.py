@@ -6,12 +6,12 @@ newer release. So each resolves them all first.
 """
 
 import codecs
-import contextlib
 import sys
 from collections.abc import Collection
 from types import LazyImportType, ModuleType
 
 _OWN_PACKAGES = "tocsin", "tocsin_node"
+_REQUIRED = "tocsin", "google", "grpc"  # without a part of these, the installation is broken
 # A command has read its options and files by the time that it starts a node or worker.
 _COMMANDS = "tocsin.cli.", "tocsin_node.cli."
 # Tracing is used only in a program that has loaded OpenTelemetry itself.
@@ -49,9 +49,12 @@ def _may_run(name: str) -> bool:
 def _resolve(module: ModuleType) -> None:
     for name, value in list(vars(module).items()):
         if type(value) is LazyImportType:  # `isinstance` would evaluate Django's lazy settings.
-            # The code that needs a missing extra reports that when it is used.
-            with contextlib.suppress(ModuleNotFoundError):
+            try:
                 getattr(module, name)
+            except ModuleNotFoundError as error:
+                # The code that needs a missing extra reports that when it is used.
+                if (error.name or "").partition(".")[0] in _REQUIRED:
+                    raise
 
 
 def exempt_dependencies() -> None:

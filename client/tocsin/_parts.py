@@ -2,9 +2,9 @@
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from numbers import Integral
 from typing import NamedTuple
-from uuid import UUID
+lazy from numbers import Integral
+lazy from uuid import UUID
 
 LISTING = "_list"  # the reserved part, whose run lists the others
 LISTED = (LISTING,)  # the `parts` of a job whose runs list their own

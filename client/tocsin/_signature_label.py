@@ -6,10 +6,10 @@ label also shows the cluster that a job without a schedule is a task, whose runs
 """
 
 import enum
-import hashlib
 import typing
 from dataclasses import replace
 from inspect import Parameter
+lazy import hashlib
 
 from tocsin._owner_labels import LABELS_MAX, SIGNATURE_LABEL
 from tocsin._signature import Parameters

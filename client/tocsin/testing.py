@@ -30,7 +30,7 @@ from tocsin.v1 import run_pb2, worker_pb2
 from tocsin.worker import Worker
 from tocsin.worker._attempts import _listing, _returned
 from tocsin.worker._attempts._arguments import EncodedList, NoResult, call_arguments, encoded_result
-from tocsin.worker._attempts._attempt import Environment, Handler
+from tocsin.worker._attempts._handler import Environment, Handler
 from tocsin.worker._declaring._declared import as_handler, job_arguments, job_params, param_values
 from tocsin.worker._declaring._decorators import job_below
 from tocsin.worker._link._shards import ShardSessions

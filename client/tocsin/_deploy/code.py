@@ -16,7 +16,7 @@ from tocsin._signature import Parameters
 from tocsin._specs.job_code import Declaration
 from tocsin._specs.job_documents import Document
 from tocsin.types import Job
-lazy from tocsin.worker._attempts._attempt import Handler
+lazy from tocsin.worker._attempts._handler import Handler
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -18,7 +18,7 @@ from tocsin.errors import ApiError
 from tocsin.types import Job
 from tocsin.v1 import job_pb2
 lazy from tocsin.client import Client
-lazy from tocsin.worker._attempts._attempt import Handler
+lazy from tocsin.worker._attempts._handler import Handler
 
 BUSY_MAX = 20  # jobs whose waiting runs are checked too
 

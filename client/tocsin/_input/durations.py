@@ -1,7 +1,7 @@
 """The spellings of a duration."""
 
 import re
-from decimal import Decimal
+lazy from decimal import Decimal
 
 _CHARS_MAX = 1_000
 _UNITS_MS = {

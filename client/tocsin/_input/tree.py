@@ -1,13 +1,13 @@
 """Parsed documents, the positions of their values, and errors that point to them."""
 
-import difflib
 import functools
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Literal
+lazy import difflib
 
-from tocsin._urls import without_passwords
+lazy from tocsin._urls import without_passwords
 
 Tree = str | None | list["Tree"] | dict[str, "Tree"]
 

@@ -5,8 +5,8 @@ import datetime
 import enum
 from collections import deque
 from collections.abc import Iterator, Mapping
-from decimal import Decimal
 from typing import Any, NamedTuple
+lazy from decimal import Decimal
 
 from tocsin._values._models import (
     SECRET_ADVICE,

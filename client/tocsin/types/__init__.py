@@ -6,20 +6,20 @@ requests. An enum's UNKNOWN stands for a value that is newer than this library.
 
 # The API reference lists the types in the order of these imports. The imports that look unused let
 # `typing.get_type_hints` resolve the annotations of the types, which it looks up in this module.
+# They are lazy, because building a dataclass is slow and most programs use only a few.
 # ruff: noqa: F401, I001
-import sys
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from tocsin._losses import Losses
-from tocsin._needs import JobTimes, Need
-from tocsin.calendar import OnExcluded, WideChangeProgress
-from tocsin.diagnostics import Advice, Problem
-from tocsin.params import Param
-from tocsin.schedule import Schedule
-from tocsin.types._enums import (
+lazy from tocsin._losses import Losses
+lazy from tocsin._needs import JobTimes, Need
+lazy from tocsin.calendar import OnExcluded, WideChangeProgress
+lazy from tocsin.diagnostics import Advice, Problem
+lazy from tocsin.params import Param
+lazy from tocsin.schedule import Schedule
+lazy from tocsin.types._enums import (
     OverlapPolicy,
     PauseCause,
     MisfirePolicy,
@@ -34,7 +34,7 @@ from tocsin.types._enums import (
     NodeRole,
     QueueKind,
 )
-from tocsin.types._jobs import (
+lazy from tocsin.types._jobs import (
     RetryPolicy,
     After,
     Notify,
@@ -45,7 +45,7 @@ from tocsin.types._jobs import (
     Job,
     Applied,
 )
-from tocsin.types._runs import (
+lazy from tocsin.types._runs import (
     DismissalRecord,
     AttemptError,
     ProcessExit,
@@ -57,20 +57,20 @@ from tocsin.types._runs import (
     RunChanges,
     ExportPage,
 )
-from tocsin.types._recovery import HandledJob
-from tocsin.types._reconciling import ReconciledJob, Reconciliation
-from tocsin.types._undone import FailureCause, FailureCauses, FailureExample, UndoneWork
-from tocsin.types._repairs import (
+lazy from tocsin.types._recovery import HandledJob
+lazy from tocsin.types._reconciling import ReconciledJob, Reconciliation
+lazy from tocsin.types._undone import FailureCause, FailureCauses, FailureExample, UndoneWork
+lazy from tocsin.types._repairs import (
     Dismissal,
     Dismissed,
     RepairPlan,
     RepairStep,
 )
-from tocsin.types._chains import Chain, ChainStep
-from tocsin.types._history import ArchiveReach, JobChange
-from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange
-from tocsin.types._queues import NamespacePause, RateLimit, Queue
-from tocsin.types._occurrences import (
+lazy from tocsin.types._chains import Chain, ChainStep
+lazy from tocsin.types._history import ArchiveReach, JobChange
+lazy from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange
+lazy from tocsin.types._queues import NamespacePause, RateLimit, Queue
+lazy from tocsin.types._occurrences import (
     Fire,
     Preview,
     OccurrenceRange,
@@ -80,9 +80,15 @@ from tocsin.types._occurrences import (
     ExplanationStep,
     Explanation,
 )
-from tocsin.types._workers import Fence, Host, WorkerInfo
-from tocsin.types._cluster import Member, Restored, Backup, ClusterStatus
-from tocsin.types._tzdata import TzdataMember, TzdataStatus, TzdataMove, TzdataPlan, TzdataApplied
+lazy from tocsin.types._workers import Fence, Host, WorkerInfo
+lazy from tocsin.types._cluster import Member, Restored, Backup, ClusterStatus
+lazy from tocsin.types._tzdata import (
+    TzdataMember,
+    TzdataStatus,
+    TzdataMove,
+    TzdataPlan,
+    TzdataApplied,
+)
 
 __all__ = [
     "After",
@@ -164,10 +170,3 @@ __all__ = [
     "WideChange",
     "WorkerInfo",
 ]
-
-# Pickles and reprs name this module, so that they do not depend on the layout of the package.
-# `getattr` resolves a lazy import, as under PYTHON_LAZY_IMPORTS=all, and `globals()` does not.
-for _name in __all__:
-    _type = getattr(sys.modules[__name__], _name)
-    if _type.__module__.startswith(f"{__name__}."):
-        _type.__module__ = __name__

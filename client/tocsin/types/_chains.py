@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from tocsin.types._enums import ChainState, RunState
+from tocsin.types._public import publish
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -39,3 +40,6 @@ class Chain:
     state: ChainState = ChainState.UNKNOWN
     steps: tuple[ChainStep, ...] = ()
     truncated: bool = False
+
+
+publish(__name__)

@@ -8,6 +8,7 @@ from pathlib import Path
 from tocsin.types._enums import (
     NodeRole,
 )
+from tocsin.types._public import publish
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -150,3 +151,6 @@ class ClusterStatus:
     standby_count: int | None = None
     standby_coverage: float | None = None
     awaits_standbys: bool = False
+
+
+publish(__name__)

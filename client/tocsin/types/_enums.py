@@ -2,6 +2,8 @@
 
 import enum
 
+from tocsin.types._public import publish
+
 
 class OverlapPolicy(enum.StrEnum):
     """What happens to an occurrence while an earlier run of the job is unfinished.
@@ -258,3 +260,6 @@ class QueueKind(enum.StrEnum):
 
     QUEUE = "QUEUE"
     NAMESPACE = "NAMESPACE"
+
+
+publish(__name__)

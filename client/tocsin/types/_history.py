@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from tocsin.types._jobs import Job
+from tocsin.types._public import publish
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,3 +45,6 @@ class JobChange:
     def job(self) -> str:
         """The job's full name."""
         return next((each.name for each in (self.after, self.before) if each), "")
+
+
+publish(__name__)

@@ -21,6 +21,7 @@ from tocsin.types._enums import (
     RunState,
 )
 from tocsin.types._event_groups import event_kinds
+from tocsin.types._public import publish
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -576,3 +577,6 @@ def with_overlap_for_needs(job: Job) -> Job:
     if job.needs and job.overlap_policy is OverlapPolicy.QUEUE_ONE and not is_inferred:
         return replace(job, overlap_policy=OverlapPolicy.QUEUE_ALL)
     return job
+
+
+publish(__name__)

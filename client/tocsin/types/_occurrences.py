@@ -10,6 +10,7 @@ from tocsin.types._enums import (
     OccurrenceOutcome,
     RunState,
 )
+from tocsin.types._public import publish
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -171,3 +172,6 @@ class Explanation:
     steps: Sequence[ExplanationStep]
     result: RunState | None = None
     run_evicted: bool = False
+
+
+publish(__name__)

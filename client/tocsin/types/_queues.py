@@ -7,6 +7,7 @@ from tocsin.types._enums import (
     PauseCause,
     QueueKind,
 )
+from tocsin.types._public import publish
 
 
 @dataclass(frozen=True)
@@ -81,3 +82,6 @@ class Queue:
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "kind", QueueKind(self.kind))
+
+
+publish(__name__)

@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from tocsin.types._public import publish
+
 
 @dataclass(frozen=True, kw_only=True)
 class ReconciledJob:
@@ -58,3 +60,6 @@ class Reconciliation:
     job_count: int = 0
     kept_lists: tuple[str, ...] = ()
     kept_list_count: int = 0
+
+
+publish(__name__)

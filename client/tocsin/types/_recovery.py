@@ -4,6 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
+from tocsin.types._public import publish
+
 
 @dataclass(frozen=True)
 class HandledJob:
@@ -38,3 +40,6 @@ class HandledJob:
     timer_count: int = 0
     after_run_count: int = 0
     left_reason: str = ""
+
+
+publish(__name__)

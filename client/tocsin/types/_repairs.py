@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from tocsin.types._jobs import Job
+from tocsin.types._public import publish
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -125,3 +126,6 @@ class Dismissed:
     dismissed_count: int = 0
     repeated: bool = False
     plan_digest: str = ""
+
+
+publish(__name__)

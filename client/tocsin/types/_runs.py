@@ -13,6 +13,7 @@ from tocsin.types._enums import (
     RunState,
 )
 from tocsin.types._jobs import Event
+from tocsin.types._public import publish
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -392,3 +393,6 @@ class ExportPage:
     cursor: str
     caught_up: bool
     gap: bool
+
+
+publish(__name__)

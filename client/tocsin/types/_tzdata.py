@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from tocsin.calendar import WideChangeProgress
+from tocsin.types._public import publish
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,3 +82,6 @@ class TzdataApplied:
     release: str
     change: WideChangeProgress | None
     repeated: bool
+
+
+publish(__name__)

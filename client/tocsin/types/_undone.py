@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from tocsin.diagnostics import Advice
+from tocsin.types._public import publish
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -126,3 +127,6 @@ class UndoneWork:
     arguments: str = ""
     by_cause: FailureCauses | None = None
     followers: tuple[str, ...] = ()
+
+
+publish(__name__)

@@ -4,6 +4,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
+from tocsin.types._public import publish
+
 
 @dataclass(frozen=True, kw_only=True)
 class Fence:
@@ -87,3 +89,6 @@ class WorkerInfo:
     stuck: int = 0
     gone: bool = False
     failing_handlers: Sequence[str] = ()
+
+
+publish(__name__)

@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Iterator
 
-from tocsin._platform.process import resident_bytes
+lazy from tocsin._platform.process import resident_bytes
 
 # The interpreter's default thresholds.
 GC_DEFAULT = (2000, 10, 10)

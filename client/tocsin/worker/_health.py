@@ -4,15 +4,15 @@ The server has its own thread, so it answers while a handler blocks the worker's
 response is a fixed text: none reveals a job, a queue or an address.
 """
 
-import asyncio
 import contextlib
 import errno
 import logging
 import re
-import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from http import HTTPStatus
+lazy import asyncio
+lazy import socket
+lazy from http import HTTPStatus
 
 from tocsin.errors import ConfigError
 lazy from tocsin.worker._link._shards import ShardSessions

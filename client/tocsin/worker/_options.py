@@ -2,7 +2,7 @@
 
 from datetime import timedelta
 
-from tocsin.worker._attempts._attempt import Retry
+from tocsin.worker._attempts._handler import Retry
 
 
 def check_encodable(name: str, text: str) -> None:

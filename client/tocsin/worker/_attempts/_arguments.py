@@ -1,17 +1,17 @@
 """Turns a run's payload into a handler's arguments, and its return value into a result."""
 
-import concurrent.futures
 import functools
 import json
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from typing import Any
+lazy from concurrent.futures import Future
 
 from tocsin import _values
 from tocsin._signature import misfit, signature_of
-from tocsin.context import Context
 from tocsin.errors import AttemptFailed
-from tocsin.worker._capture._output import RESULT_BYTES_MAX
-from tocsin.worker._capture._text import text_of
+lazy from tocsin.context import Context
+lazy from tocsin.worker._capture._output import RESULT_BYTES_MAX
+lazy from tocsin.worker._capture._text import text_of
 
 # Kinds of error.
 PAYLOAD_INVALID = "payload-invalid"
@@ -23,8 +23,6 @@ DECODE = "_tocsin_decode"  # the attribute of a declared job's handler that conv
 DIGEST = "_tocsin_digest"  # likewise, it returns the digest of the function's parameters
 _scan_json = json.JSONDecoder().raw_decode
 _Function = Callable[..., Any]
-# Values that stand for work which has yet to be done.
-_DEFERRED = (Awaitable, Generator, AsyncGenerator, concurrent.futures.Future, map)
 REASON_LENGTH_MAX = 1_000
 
 
@@ -156,7 +154,8 @@ def _refuse_deferred(value: object) -> None:
         if isinstance(each, dict | list | tuple | set) and id(each) not in seen:
             seen.add(id(each))
             waiting.extend(each.values() if isinstance(each, dict) else each)
-        if isinstance(each, _DEFERRED):
+        # These values stand for work which has yet to be done.
+        if isinstance(each, (Awaitable, Generator, AsyncGenerator, Future, map)):
             raise AttemptFailed(
                 f"the handler returned a {type(each).__name__} object, so its work may not be "
                 "done: await it or iterate over it before returning",

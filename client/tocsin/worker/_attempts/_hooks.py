@@ -1,27 +1,29 @@
 """Functions that run before and after each attempt, on the attempt's thread, task or process."""
 
-import asyncio
 import inspect
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, TypeVar
+lazy import asyncio
 
 from tocsin._signature import signature_of
-from tocsin.context import Context
-from tocsin.worker._capture._text import loggable, traceback_of
+lazy from tocsin.context import Context
+lazy from tocsin.worker._capture._text import loggable, traceback_of
 
 log = logging.getLogger("tocsin.worker")
 
 _T = TypeVar("_T")
+type _Before = Callable[[Context], object]
+type _After = Callable[[Context, BaseException | None], object]
 
 
 @dataclass(frozen=True, slots=True)
 class Hooks:
     """The functions that a worker calls before and after each attempt, in calling order."""
 
-    before: tuple[Callable[[Context], object], ...] = ()
-    after: tuple[Callable[[Context, BaseException | None], object], ...] = ()
+    before: tuple[_Before, ...] = ()
+    after: tuple[_After, ...] = ()
 
     def around(
         self, context: Context, call: Callable[[], _T], on_failed_cleanup: Callable[[], object]

@@ -19,7 +19,7 @@ from tocsin.errors import AttemptFailed, Permanent
 from tocsin.v1 import worker_pb2
 from tocsin.worker._attempts import _process, _returned
 from tocsin.worker._attempts._arguments import EncodedList, call_arguments, received_by
-from tocsin.worker._attempts._attempt import Handler
+from tocsin.worker._attempts._handler import Handler
 from tocsin.worker._capture._environment import environment
 from tocsin.worker._capture._secrets import Masker, revealed
 

@@ -13,7 +13,8 @@ _LINE = re.compile(rb"[^\n]{1,8192}[\x80-\xbf]{0,3}\n?|\n")
 LINES_MAX = 100_000  # for one attempt, as each line costs far more than its bytes
 
 log = logging.getLogger("tocsin.output")
-log.setLevel(logging.INFO)  # whatever the root logger's level, since the user asked for the output
+# The root logger's level does not apply, since the user asked for the output.
+log.setLevel(log.level or logging.INFO)
 
 
 class Echo:

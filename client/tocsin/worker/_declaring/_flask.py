@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from types import ModuleType
 from typing import Any
 
-from tocsin.context import Context
 from tocsin.errors import ConfigError
 from tocsin.worker._attempts._hooks import Hooks
-from tocsin.worker._attempts._process import is_importable
+lazy from tocsin.context import Context
+lazy from tocsin.worker._attempts._process import is_importable
 
 _FOR_PROCESSES = "create it at the top level of a module, or pass use_flask a factory that is there"
 _outer: contextvars.ContextVar[Any] = contextvars.ContextVar("tocsin_flask_outer")

@@ -4,7 +4,7 @@ import sys
 from typing import Literal
 
 from tocsin._input.sizes import shown_size, size_bytes
-from tocsin._platform.process import resident_bytes
+lazy from tocsin._platform.process import resident_bytes
 
 MEMORY_BYTES_MIN = 1024**2  # the lowest `max_memory`; a lower one was probably not meant as bytes
 
