@@ -51,6 +51,7 @@ class Parameters:
                 raise TypeError(f"parameter {each.name!r} must accept a keyword argument")
         self.signature = inspect.Signature(others)
         self._rest = next((p.name for p in others if p.kind is Parameter.VAR_KEYWORD), "")
+        self._names = self.signature.parameters.keys() - {self._rest}
         self._resolved: dict[str, Any] = {}
         self._unchecked: list[tuple[str, Any, Any]] = []  # name, value and form; see `forms`
 
@@ -147,14 +148,8 @@ class Parameters:
             passed: See `decode`.
         """
         arguments = json.loads(payload or b"{}") | dict(params)
-        self.signature.bind_partial(**arguments)  # reports a misspelt name before a missing one
-        if complete:
-            try:
-                self.signature.bind(**arguments)
-            except TypeError as error:
-                if not hasattr(self.function, "__wrapped__"):
-                    raise
-                raise TypeError(f"{error}; if a decorator supplies it, give it a default") from None
+        if arguments.keys() != self._names:
+            self._check_names(arguments, complete=complete)
         self.decode(
             {key: each for key, each in arguments.items() if params.get(key, ...) is not None},
             passed,
@@ -166,6 +161,17 @@ class Parameters:
             except ValueError as error:
                 raise ValueError(f"{error}; define its types above the function") from None
         self._unchecked.clear()
+
+    def _check_names(self, arguments: Mapping[str, Any], *, complete: bool) -> None:
+        self.signature.bind_partial(**arguments)  # reports a misspelt name before a missing one
+        if not complete:
+            return
+        try:
+            self.signature.bind(**arguments)
+        except TypeError as error:
+            if not hasattr(self.function, "__wrapped__"):
+                raise
+            raise TypeError(f"{error}; if a decorator supplies it, give it a default") from None
 
     def check_keys(self, payload: bytes) -> None:
         """Raises ValueError if the function would not receive a nested field of a payload."""

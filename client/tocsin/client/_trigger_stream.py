@@ -255,7 +255,7 @@ class _Batcher:
         return await reading  # the reader gets the cause
 
     async def _woken(self) -> None:
-        """Waits for a new trigger or a response."""
+        """Waits for a new trigger, or for a response that queued triggers wait behind."""
         self._wake.clear()
         await self._wake.wait()
 
@@ -313,7 +313,8 @@ class _Batcher:
                 if elsewhere is not None:
                     return elsewhere
                 self._retry.succeeded()
-                self._wake.set()
+                if self._queue:
+                    self._wake.set()
         except StreamBroken as broken:
             return broken.failure
         if self._answered and not self._sent:

@@ -163,11 +163,16 @@ class _JobWait:
         self._poll_at = self._watched_at + POLL_FIRST_S
 
     def start(self, group: asyncio.TaskGroup) -> None:
-        works = self._watch, self._poll, self._check, self._explain
-        self._tasks = [group.create_task(work()) for work in works]
+        self._tasks = [group.create_task(self._watch()), group.create_task(self._back_up(group))]
         if workers := _blocked_loop.blocked_workers():
             guard = _blocked_loop.guard(self._source, workers, self._job, self._unfinished)
             self._tasks.append(group.create_task(guard))
+
+    async def _back_up(self, group: asyncio.TaskGroup) -> None:
+        """Starts what a short wait with a working watch does not need."""
+        await asyncio.sleep(PAUSE)
+        self._tasks += [group.create_task(self._check()), group.create_task(self._explain())]
+        await self._poll()
 
     async def _explain(self) -> None:
         await _wait_reasons.report(self._source, self._job, self._unfinished)
