@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from types import TracebackType
 from typing import Any
 
@@ -96,24 +96,17 @@ class Link:
             self._failing_since = now
         return now - (self._opened if timed_out else self._failing_since) > RECONNECT_AFTER
 
-    @contextlib.asynccontextmanager
-    async def waiting(
+    def waiting(
         self, expected_in: float = 0.0, *, limited: bool = False
-    ) -> AsyncIterator[None]:
+    ) -> contextlib.AbstractAsyncContextManager[object]:
         """Wraps a wait for the node. Raises Superseded if the link is abandoned meanwhile.
 
         Args:
             limited: raise TimeoutError after `TRY_TIMEOUT`, unless the node is a live leader.
         """
         if self.on_silence is None:
-            yield
-            return
-        async with Wait(self) as wait:
-            alarm = _Alarm(self, wait, expected_in, limited=limited)
-            try:
-                yield
-            finally:
-                alarm.cancel()
+            return contextlib.nullcontext()
+        return _TimedWait(self, expected_in, limited=limited)
 
     def suspect(self) -> None:
         """Treats every present wait as overdue."""
@@ -235,3 +228,26 @@ class Wait:
             raise asyncio.CancelledError from error
         if self._link._superseded:
             raise Superseded from None
+
+
+class _TimedWait(Wait):
+    """A `Wait` with an alarm. Every message of a stream enters one, and a generator is slower."""
+
+    def __init__(self, link: Link, expected_in: float, *, limited: bool) -> None:
+        super().__init__(link)
+        self._expected_in = expected_in
+        self._is_limited = limited
+
+    async def __aenter__(self) -> asyncio.Timeout:
+        wait = await super().__aenter__()
+        self._alarm = _Alarm(self._link, wait, self._expected_in, limited=self._is_limited)
+        return wait
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self._alarm.cancel()
+        await super().__aexit__(kind, error, traceback)
