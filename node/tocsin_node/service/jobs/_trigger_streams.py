@@ -5,9 +5,10 @@ process is frozen or its event loop is not running. So the node ends an idle str
 """
 
 import asyncio
+import contextlib
 import functools
 import logging
-from collections.abc import AsyncIterable
+from collections.abc import AsyncIterable, AsyncIterator
 from typing import Any, Protocol
 
 from tocsin.v1 import job_pb2
@@ -71,13 +72,10 @@ class TriggerStreams(ServiceBase):
         assert stream is not None, "calls are served by tasks"
         self._streams.add(stream)
         answers: set[asyncio.Task[None]] = set()
-        idle = asyncio.timeout(IDLE_MAX_S)
         try:
-            async with idle:
-                await self._take(requests, context, answers, idle)
-        except TimeoutError:
-            if not idle.expired():
-                raise
+            await self._fresh(False, context)  # raises unless this node is the leader
+            with contextlib.suppress(TimeoutError):
+                await self._take(aiter(requests), context, answers)
         except asyncio.CancelledError:
             if not self._closed:
                 raise  # the caller disconnected
@@ -91,29 +89,35 @@ class TriggerStreams(ServiceBase):
 
     async def _take(
         self,
-        requests: AsyncIterable[job_pb2.StreamTriggersRequest],
+        requests: AsyncIterator[job_pb2.StreamTriggersRequest],
         context: CallContext,
         answers: set[asyncio.Task[None]],
-        idle: asyncio.Timeout,
     ) -> None:
-        """Reads a stream to its end, and answers up to `UNANSWERED_MAX` messages concurrently."""
-        loop = asyncio.get_running_loop()
+        """Reads a stream to its end, and answers up to `UNANSWERED_MAX` messages concurrently.
+
+        Raises:
+            TimeoutError: the caller has stopped sending messages, or reading their answers.
+        """
         turn = asyncio.Lock()  # serializes writes to the stream
-        await self._fresh(False, context)  # raises unless this node is the leader
-        async for request in requests:
-            idle.reschedule(loop.time() + IDLE_MAX_S)
+        while True:
+            async with asyncio.timeout(IDLE_MAX_S):
+                request = await anext(requests, None)
+            if request is None:
+                break
             if not 1 <= len(request.triggers) <= PART_TRIGGERS:
                 count = f"{len(request.triggers)} triggers"
                 raise refuse_field("triggers", count, f"1 to {PART_TRIGGERS}")
             if len(answers) >= UNANSWERED_MAX:
-                await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
+                async with asyncio.timeout(IDLE_MAX_S):
+                    await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
             answering = self._answer(request, context, turn)
             # `_over` logs a failure of this task.
             answer = spawn(answering, "answering triggers", expected=(Exception,))
             answers.add(answer)
             answer.add_done_callback(functools.partial(_over, answers))
-        while answers:
-            await asyncio.wait(answers)
+        async with asyncio.timeout(IDLE_MAX_S):
+            while answers:
+                await asyncio.wait(answers)
 
     async def _answer(
         self, request: job_pb2.StreamTriggersRequest, context: CallContext, turn: asyncio.Lock
