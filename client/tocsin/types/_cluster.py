@@ -116,7 +116,7 @@ class ClusterStatus:
         alarms: Conditions that need an operator.
         warnings: Advice that does not indicate degraded service.
         shard_count: 0 unless a shard was ever added. The counts and alarms cover all shards.
-        standby_count: The standby streams that workers hold on the node. None if unknown.
+        standby_count: The standby streams that workers keep to the node. None if unknown.
         standby_coverage: That number as a share of the highest among the voters, from 0 to 1.
         awaits_standbys: The node has just started, and workers are still redialling it.
     """

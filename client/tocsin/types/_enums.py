@@ -87,7 +87,7 @@ class RunState(enum.StrEnum):
     Attributes:
         UNKNOWN: A state that is newer than this library, or that of a run that is no longer kept.
         PENDING: Waiting for a worker, or for an earlier run of its job to end.
-        LEASED: A worker holds a lease on it.
+        LEASED: A worker has a lease on it.
         RETRY_WAIT: An attempt failed, snoozed or expired. Waiting until `next_attempt_time`.
         SUCCEEDED: An attempt succeeded.
         FAILED: It used all its attempts or had a non-retryable error.

@@ -318,7 +318,7 @@ class Job:
         deferred_run_count: Output only. How many of those were triggered for a time that has not
             come. Only `get_job` and `list_jobs` set it.
         next_deferred_time: Output only. When the first of them is due.
-        only_deferred: Output only. `waits_for` names only that time, so nothing is held up.
+        only_deferred: Output only. `waits_for` names only that time, so no run is delayed.
         finished: Output only. Its schedules have all ended, or it has reached `max_runs`.
         occurrence_run_count: Output only. The number of occurrences that ran or were covered.
         description: What the job is for. At most 1,024 characters.
@@ -329,9 +329,9 @@ class Job:
             time, even if it is queued or was skipped.
         fixed_delay: Instead of a schedule, runs the job at once, and again this long after each
             of those runs has ended. 1 second to 366 days.
-        pause_after_failures: Pauses and holds the job after this many failed runs in a row, up to
+        pause_after_failures: Pauses the job after this many failed runs in a row, up to
             1,000. 0 for never.
-        start_paused: Creates the job paused and held. It has no effect on a job that exists.
+        start_paused: Creates the job paused. It has no effect on a job that exists.
         hold_key: With `in_order`, whether a failed run holds its concurrency key until it is
             repaired or dismissed. None for the default, which is true.
         latest_only: Whether a success makes up for earlier times. If false, each time gets its own
@@ -362,8 +362,9 @@ class Job:
             Running attempts finish, and the other children are cancelled.
         host_wait: How long a child waits for an absent host. Default: 10 minutes.
         held: Output only. Its pause also keeps waiting runs from starting.
-        holds_triggers: Output only. Its pause also holds triggers for now. A hold lacks this only
-            if it was made by an earlier release, or through gRPC without `hold_triggers`.
+        holds_triggers: Output only. Its pause also stops triggers for now. A pause with `held`
+            lacks this only if it was made by an earlier release, or through gRPC without
+            `hold_triggers`.
         resume_time: Output only. When its pause ends by itself.
         silent: Output only. Its pause is silent; see `pause_job`.
         due_allowance: Output only. The job is blocked once it has had due work for this long
@@ -374,11 +375,11 @@ class Job:
         idle_allowance: Output only. The same for due work while none of the job's attempts runs.
         catchup_run_count: Output only. The number of runs for `catchup_count`, which is lower if a
             run would cover several occurrences.
-        held_run_count, catchup_count: Output only. The held runs, and the occurrences from the
-            pause, that a resume would start. `get_job` sets them.
-        skipped_run_count, skipped_timer_count: Output only. The held runs that `resume_job`
+        held_run_count, catchup_count: Output only. The waiting runs, and the occurrences from
+            the pause, that a resume would start. `get_job` sets them.
+        skipped_run_count, skipped_timer_count: Output only. The waiting runs that `resume_job`
             cancelled with `skip`, and how many of them were timers. The first is None if unknown.
-        held_for_restore: Output only. `restore_job` holds it in place of its own pause.
+        held_for_restore: Output only. `restore_job` has paused it, in place of its own pause.
         held_for_removal: Output only. A deploy removed it, and its waiting runs cannot start.
         retired: Output only. A deploy removed it, and the cluster deletes it once its work is done.
         last_run, last_run_state, last_run_time: Output only. Describes the retained run that

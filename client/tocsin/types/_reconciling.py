@@ -15,10 +15,11 @@ class ReconciledJob:
         removed: A sync or a prune has removed the job, so its runs are cancelled, not updated.
         changed_count: The number of runs that were updated or cancelled.
         changed: The names of up to 20 of them.
-        held_count: The number of runs that are unchanged. During a pause, the job is held for them.
+        held_count: The number of runs that are unchanged. During a pause, the job itself is
+            paused for them.
         held: The reason for each of the first 20 of them, by run name.
         running_count: How many of `held_count` are running. Their attempts continue.
-        job_held: The job is held now. A dry run does not change that.
+        job_held: The job is paused now, so none of its runs starts. A dry run does not change that.
         unwanted_count: How many of `changed_count` were cancelled, because the current definition
             would not have created them.
         unwanted: The reason for each of the first 20 of them, by run name.
@@ -48,7 +49,8 @@ class Reconciliation:
     """The result of `Client.reconcile_runs`.
 
     Attributes:
-        jobs: Up to 200 of the jobs that had such runs, by name. Those with held runs are preferred.
+        jobs: Up to 200 of the jobs that had such runs, by name. Those with unchanged runs are
+            preferred.
         job_count: The number of jobs that had such runs.
         kept_lists: Up to 1,000 other unfinished runs that have listed their parts, or are listing
             them. Each keeps its list, which is wrong if the deploy changed the listing's code or

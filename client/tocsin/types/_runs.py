@@ -84,7 +84,7 @@ class Attempt:
 
     Attributes:
         number: Counts from 1. A number is reused after a release.
-        worker_id: The worker that held the lease.
+        worker_id: The worker that had the lease.
         fencing_token: The log index of the entry that granted the lease.
         start_time: When the lease was granted.
         end_time: When the attempt ended. None until then.
@@ -227,7 +227,7 @@ class Run:
             `parent=NAME`.
         only: For a partial run, the parts or hosts that its trigger chose.
         erased: It is older than `limits.run_retention`, so its input and output were erased.
-        shortened: A batch's answer was too large to hold its parameters, attempts and result.
+        shortened: A batch's answer was too large for its parameters, attempts and result.
             `get_run` returns them.
         repeated: A trigger found that its `request_id` had already created this run, and changed
             nothing. Check `state`, because the run may have ended.
@@ -369,7 +369,7 @@ class RunChanges:
         runs: The current state of each changed run.
         caught_up: Every run that existed when the watch started has been sent.
         leaderless: The watched node knows of no leader, so no run can change. This is reported
-            once, and holds until the next batch.
+            once, and applies until the next batch.
     """
 
     revision: int

@@ -14,7 +14,7 @@ class Fence:
     Attributes:
         resource: The resource's name.
         highest_token: 0 if the fence was never advanced or has expired.
-        run: The run that holds that token.
+        run: The run that has that token.
         update_time: When the fence was last advanced or confirmed.
         end_time: When the fence expires, unless it is advanced or confirmed first.
     """
@@ -59,7 +59,7 @@ class WorkerInfo:
         queues: The queues that it takes runs from.
         handlers: The handlers that it offers.
         slots: The most attempts that it runs at once.
-        busy: The number of leases that it holds.
+        busy: The number of leases that it has.
         last_heartbeat_time: When the leader last heard from it.
         draining: It takes no more runs.
         sdk: The name and version of its library.
@@ -68,7 +68,7 @@ class WorkerInfo:
         left_out_queues: Its queues whose `each_host` jobs leave it out, as it has no host name.
         stuck: The slots taken by handlers that still run although the cluster has given up their
             attempts.
-        lost: It is disconnected but still holds leases. Its other details are unknown.
+        lost: It is disconnected but still has leases. Its other details are unknown.
         gone: It has disconnected, and these are its last details.
         failing_handlers: The handlers whose runs it keeps failing, although others complete them.
     """
