@@ -36,6 +36,7 @@ from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 START_LEAD = timedelta(seconds=3)
 
 NESTED: Mapping[str, Callable[..., Any]] = {"retry_policy": RetryPolicy, "notify": Notify}
+_REQUIRING_FIELDS = tuple(each for each in (*WORK_FIELDS, *ATTRIBUTE_FIELDS) if each.requires)
 
 
 def build_job(
@@ -162,7 +163,7 @@ def _work(options: Mapping[str, Any]) -> tuple[str, bytes]:
         raise SpecError(f"{named} and --{ways[-1]} cannot be used together")
     if not ways:
         raise SpecError("nothing to run: give --command, --url or --handler")
-    _check_required((*WORK_FIELDS, *ATTRIBUTE_FIELDS), options)
+    _check_required(_REQUIRING_FIELDS, options)
     if ways == ["handler"]:
         return _handler_work(options)
     if ways == ["url"]:
@@ -183,8 +184,8 @@ def _work(options: Mapping[str, Any]) -> tuple[str, bytes]:
 def _handler_work(options: Mapping[str, Any]) -> tuple[str, bytes]:
     handler: str = options["handler"]
     payload: bytes = options["payload"] or b""
-    # A base64 payload is stored exactly as given, without validation.
-    if not options["content_type"] and "payload_base64" not in options:
+    # A base64 payload is stored exactly as given, and one from `http` is already validated.
+    if not options["content_type"] and "skips_validation" not in options:
         if payload:
             check_json(payload)
         # A user's own handler may also be called notify. Only subscriptions use the built-in one.

@@ -20,7 +20,7 @@ import json
 import math
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -60,6 +60,7 @@ FILE_KEYS = {
     "payload_base64": ("text", "A binary payload for `handler`, in Base64."),
 }
 KEYS = frozenset({*FILE_KEYS, *(field.key for field in FIELDS)})
+_UNSET_OPTIONS = {field.key: field.unset for field in FIELDS}
 _SCHEDULE_KEYS = frozenset(field.key for field in SCHEDULE_FIELDS)
 _SCHEDULE_KINDS = ("cron", "every_local", "every", "at")  # in the order of `schedules_of`
 # The keys that can set each field that the cluster names in its errors.
@@ -368,7 +369,7 @@ def job_from(
     so_far = len(faults)
     values = {key: _json_of(node, key, reader) for key in _JSON_KEYS if key in tree}
     is_json = len(faults) == so_far
-    for path, value in _untyped(node):
+    for path, value in _untyped(node, tree):
         _check_text(value, path, reader)
     for key in values:
         tree.pop(key)
@@ -407,13 +408,6 @@ def options_from(parsed: Parsed, fields: Sequence[Field]) -> dict[str, Any]:
     if parsed.faults:
         raise BadDocuments(parsed.faults)
     return options
-
-
-def are_schedules(value: Any) -> bool:
-    """Whether a job file can have this value for `schedules`."""
-    reader = _Reader([], [])
-    _schedules(value, reader, None)
-    return not reader.faults
 
 
 def _schedules(value: Any, reader: _Reader, default_zone: str | None) -> list[Any]:
@@ -456,7 +450,7 @@ def _add_work(values: Mapping[str, Any], options: dict[str, Any], reader: _Reade
         elif key in values:
             try:
                 options["payload"] = base64.b64decode(values[key], validate=True)
-                options["payload_base64"] = True
+                options["skips_validation"] = True
             except (ValueError, TypeError) as error:
                 reader.fault(key, f"expected bytes in base64: {error}")
     for key in ("http", "kubernetes"):
@@ -470,6 +464,7 @@ def _add_work(values: Mapping[str, Any], options: dict[str, Any], reader: _Reade
             if key == "http":
                 request = HttpPayload.from_json_bytes(json.dumps(values[key]).encode())
                 options.update(handler=HTTP_HANDLER, payload=request.to_json_bytes())
+                options["skips_validation"] = True
             else:
                 options.update(handler=KUBERNETES_HANDLER, payload=template_bytes(values[key]))
         except (HttpPayloadError, KubernetesPayloadError, TypeError) as error:
@@ -494,7 +489,7 @@ class _Reader:
         self, tree: Mapping[str, Any], fields: Sequence[Field], path: str
     ) -> dict[str, Any]:
         """Parses the value of each option. An omitted option gets its `unset` value."""
-        options = {field.key: field.unset for field in fields}
+        options = _UNSET_OPTIONS.copy()
         for field in [each for each in fields if each.key in tree]:
             key = field.key
             if tree[key] is None:
@@ -579,15 +574,17 @@ def _json_value(node: Node, path: str, reader: _Reader) -> Any:
         raise ValueError(f"{error}; round it, or put it in quotes") from None
 
 
-def _untyped(job: Node) -> Iterator[tuple[str, Node]]:
-    """The values of a job, with their paths, whose type follows from how they are written."""
+def _untyped(job: Node, keys: Collection[str]) -> Iterator[tuple[str, Node]]:
+    """The values of a job, with their paths, whose type follows from how they are written.
+
+    Args:
+        keys: The keys that the job has, in their usual spelling.
+    """
     for key in _JSON_KEYS:
-        if (found := job.find(key)[1]) is not job:
-            yield key, found
-    params = job.find("params")[1]
-    for name, param in (
-        params.value.items() if params is not job and isinstance(params.value, dict) else ()
-    ):
+        if key in keys:
+            yield key, job.find(key)[1]
+    params = job.find("params")[1].value if "params" in keys else None
+    for name, param in params.items() if isinstance(params, dict) else ():
         path = join("params", name)
         if not isinstance(param.value, dict):
             yield path, param

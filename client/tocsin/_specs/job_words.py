@@ -7,6 +7,7 @@ import base64
 import contextlib
 import functools
 import json
+import operator
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -38,6 +39,12 @@ _UNSET: tuple[object, ...] = (None, "", [], {})
 # Some readers take such text for a number or null, unless it is quoted.
 _LOOKS_TYPED = re.compile(r"[-+0-9.eE]+|None|NONE")
 _OTHER_LINE_BREAK = re.compile("[\x85\u2028\u2029]")
+
+# A job sets few of its attributes, so the others are written only once, from a blank job.
+_values = operator.attrgetter(*(field.path[0] for field in ATTRIBUTE_FIELDS))
+_BLANK = Job(name="", handler="")
+_BLANK_VALUES = _values(_BLANK)
+_BLANK_WRITTEN = {field.key: field.written(_BLANK) for field in ATTRIBUTE_FIELDS}
 
 
 def words_of(job: Job) -> dict[str, str]:
@@ -89,7 +96,7 @@ def document_without(job: Job, defaults: Mapping[str, Any] | None) -> dict[str, 
     written = {
         key: value
         for key, value in written_attributes(job).items()
-        if value not in _UNSET and value != usual.get(key) and key not in left_out
+        if value != usual.get(key) and value not in _UNSET and key not in left_out
     }
     for key, required in (("on_excluded", job.exclusions), ("max_per_key", job.concurrency_key)):
         if not required:
@@ -196,10 +203,12 @@ def _usual_request() -> Any:
 
 def written_attributes(job: Job) -> dict[str, Any]:
     """The written form of everything but the handler and the payload."""
-    return {
-        "schedules": [written_schedule(schedule) for schedule in job.schedules],
-        **{field.key: field.written(job) for field in ATTRIBUTE_FIELDS},
-    }
+    written = {"schedules": [written_schedule(schedule) for schedule in job.schedules]}
+    written |= _BLANK_WRITTEN
+    for field, value, blank in zip(ATTRIBUTE_FIELDS, _values(job), _BLANK_VALUES, strict=True):
+        if value != blank:
+            written[field.key] = field.written(job)
+    return written
 
 
 def payload_words(job: Job) -> str:

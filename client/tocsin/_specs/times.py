@@ -14,6 +14,7 @@ from tocsin._specs.errors import SpecError
 lazy from tocsin.schedule import duration
 
 
+@functools.lru_cache(maxsize=1024)
 def parse_duration(text: str) -> timedelta:
     """Parses text such as `90s` or `1h30m`."""
     try:

@@ -112,11 +112,19 @@ def echo_json(data: Any, **options: Any) -> None:
     click.echo(json.dumps(data, **options) if _affects_terminal(text) else text)
 
 
-def echo_yaml(text: str, start: str = "") -> None:
-    """Like `echo_json`, for YAML text, which follows `start`."""
-    if _affects_terminal(text):
-        text = yaml.emit(yaml.parse(text), allow_unicode=False)
-    click.echo(start + text, nl=False)
+def echo_yaml(text: str) -> None:
+    """Like `echo_json`, for YAML text."""
+    echo_yaml_documents([text], start="")
+
+
+def echo_yaml_documents(texts: Sequence[str], start: str) -> None:
+    """Like `echo_yaml` for each text, which follows `start`, in one write."""
+    if _affects_terminal("".join(texts)):
+        texts = [
+            yaml.emit(yaml.parse(text), allow_unicode=False) if _affects_terminal(text) else text
+            for text in texts
+        ]
+    click.echo("".join(start + text for text in texts), nl=False)
 
 
 def _affects_terminal(text: str) -> bool:

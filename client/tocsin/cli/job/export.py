@@ -61,9 +61,12 @@ def export(
         if settings.output == "json":
             _output.echo_json(list(documents), indent=2)
             return
-        start = "---\n" if len(jobs) > 1 else ""
-        for document in documents:
-            _output.echo_yaml(dumped(document), start=start)
+        texts = []
+        try:
+            for document in documents:
+                texts.append(dumped(document))
+        finally:  # An error for one job does not hide those before it.
+            _output.echo_yaml_documents(texts, start="---\n" if len(jobs) > 1 else "")
     if not jobs:
         _output.note("no jobs")
 
