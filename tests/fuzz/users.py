@@ -228,7 +228,20 @@ def _trigger(s, job):
         if_unknown=s.state.index % 2 == 0,
         ignores_pause=s.state.schema >= schemas.HOLDS_TRIGGERS and s.state.index % 4 == 0,
         **_from_a_handler(s),
+        **_from_an_outbox(s, key),
     )
+
+
+def _from_an_outbox(s, key):
+    """An age, and in some cases a time that has passed since. These take no random numbers."""
+    number = s.state.index + len(s.state.waiting)
+    if not key or s.state.schema < schemas.KEEPS_LATE_TIMERS or number % 2:
+        return {}
+    # The time of the call can be ahead of cluster time while that is provisional.
+    age_ms = (0, 1, MINUTE_MS, 3 * MINUTE_MS, 10 * MINUTE_MS, -MINUTE_MS, MINUTE_MS)[number % 7]
+    asked_ms = s.now_ms - age_ms
+    at_time_ms = (0, asked_ms + MINUTE_MS // 2, asked_ms + 5 * MINUTE_MS)[number % 3]
+    return {"asked_ms": asked_ms, "at_time_ms": at_time_ms}
 
 
 def _from_a_handler(s):
