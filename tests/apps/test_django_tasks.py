@@ -1,15 +1,18 @@
 """Django's `@task` on Tocsin: the backend's contract, discovery, and deploys."""
 
 import contextlib
+import email
 import json
 import subprocess
 import sys
+from email.policy import default
 
 import pytest
 
 from tests.apps.django_project import site  # noqa: F401
 from tests.docs.pages import blocks
 from tests.support import waiting
+from tests.support.mailbox import mailbox
 from tocsin import Client
 from tocsin_node.verify.scratch import Scratch
 
@@ -165,9 +168,13 @@ def client(site, tmp_path):
         scratch.stop()
 
 
-@contextlib.contextmanager
 def working(site):
-    command = [sys.executable, "-m", "django", "tocsin_worker"]
+    return running(site, "django", "tocsin_worker")
+
+
+@contextlib.contextmanager
+def running(site, *arguments):
+    command = [sys.executable, "-m", *arguments]
     with subprocess.Popen(command, cwd=site.folder, env=site.environment) as process:
         try:
             yield
@@ -210,12 +217,15 @@ def test_a_moved_task_is_no_rename_and_loses_no_work(site, client):
     with working(site):
         site.run("from shop.mail import send; send.enqueue('new')")
         until(lambda: calls(site) == ["send new"])
-    assert client.get_job("shop.tasks.send").active_run_count == 1
+    [row] = until(lambda: client.list_undone("default/"))
+    assert (row.job, row.kind, row.quiet) == ("default/shop.tasks.send", "removed", False)
+    assert [run.name for run in client.list_runs(row.job)] == [row.run]
 
     define(site, "shop/tasks.py", "send", "to")
     site.manage("tocsin_sync")
     with working(site):
         until(lambda: calls(site) == ["send new", "send waiting"])
+    assert not client.list_undone("default/")
 
 
 def test_a_sync_checks_waiting_runs_against_new_parameters(site, client):
@@ -240,8 +250,19 @@ def test_a_sync_checks_waiting_runs_against_new_parameters(site, client):
         until(lambda: calls(site) == ["send waiting None"])
 
 
-def test_a_task_that_no_sync_has_found_is_loud_and_not_lost(site, client):
+@contextlib.contextmanager
+def paging(site):
+    """Subscribes to the project's problems, and yields the list of the mails that arrive."""
+    with mailbox() as (url, received):
+        site.write("pagers/default/team", f"{url}?from=tocsin@example.com&to=ops@example.com")
+        site.python("-m", "tocsin", "notification", "create", "pager", "--destination", "team")
+        with running(site, "tocsin", "worker", "notify", "--destinations-dir", "pagers"):
+            yield received
+
+
+def test_a_task_that_no_sync_has_found_pages_and_is_not_lost(site, client):
     site.set('TOCSIN["relay_every"] = "1s"')
+    define(site, "shop/tasks.py", "other", "to")
     define(site, "library.py", "send", "to")
     site.manage("tocsin_sync")
     site.run("""
@@ -257,6 +278,17 @@ def test_a_task_that_no_sync_has_found_is_loud_and_not_lost(site, client):
         assert (result.status, result.args) == ("READY", ["committed"])
     """)
     assert "library.send" in site.manage("tocsin_outbox")
+    site.run("""
+        from datetime import timedelta
+        from django.db.models import F
+        from tocsin.django.models import Outbox
+
+        Outbox.objects.update(create_time=F("create_time") - timedelta(minutes=2))
+    """)
+    with paging(site) as received, working(site):
+        mail = email.message_from_bytes(until(lambda: received)[0].content, policy=default)
+    assert "shop-outbox" in mail["subject"]
+    assert "a trigger of library.send: JOB_NOT_FOUND" in mail.get_body(["plain"]).get_content()
 
     site.write("shop/jobs.py", "import library\n", "a")
     site.manage("tocsin_sync")
