@@ -55,8 +55,9 @@ APPEND_BYTES_MAX = 8 * 1024 * 1024
 # not delay the other peers.
 SEND_BYTES_PER_PASS = 512 * 1024
 # A new commit index normally reaches the followers with the next log entry. If there is no new
-# entry within this time, the leader sends the commit index in a message of its own.
-COMMIT_NOTICE_DELAY_S = 0.005
+# entry within this time, the leader sends the commit index in a message of its own. That wakes
+# every node, so the time is long enough for a short run's report to follow its trigger.
+COMMIT_NOTICE_DELAY_S = 0.020
 # While its journal is syncing, a follower postpones applying up to this many committed entries.
 APPLY_LATER_MAX = 16
 # How long a node applies entries before it yields the event loop, on which API calls and peers'
