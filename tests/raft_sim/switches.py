@@ -58,7 +58,7 @@ async def _no_round(engine: Engine, timeout: float) -> int:
 SWITCHES: dict[str, tuple[Any, str, Callable[..., Any]]] = {
     "ack before sync": (MessageRules, "_is_durable", _ack_before_sync),
     "stale ack counted": (MessageRules, "_ack", _stale_ack),
-    "matching tail truncated": (MessageRules, "_append", _truncate),
+    "matching tail truncated": (MessageRules, "append", _truncate),
     "vote not synced": (Journal, "setCurrentTerm", _unsynced_vote),
     "commit of an older term counted": (_core.RaftCore, "doTick", _commit_any_term),
     "snapshot replacing a newer journal": (Journal, "open", staticmethod(_open_by_snapshot)),

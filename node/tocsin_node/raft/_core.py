@@ -315,10 +315,28 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         handler = self.handlers.get(kind)
         if handler is not None:
             handler(node, message)
+        elif self._only_brings_entries(node, message):
+            self._store_entries(node, message)
         else:
             self.rules.incoming(node, message, self._SyncObj__onMessageReceived)
             if entries := message.get("entries"):
                 self.configurations.update(entries)
+
+    def _only_brings_entries(self, node: PeerNode, message: Message) -> bool:
+        """Whether a message has entries from the known leader, so it changes no role or term."""
+        return (
+            bool(message.get("entries"))
+            and message["term"] == self.current_term()
+            and node is self._getLeader()
+        )
+
+    def _store_entries(self, node: PeerNode, message: Message) -> None:
+        """Starts to sync the leader's entries. The end of the sync wakes the engine, if need be."""
+        self.rules.append(node, message, self._SyncObj__onMessageReceived)
+        self.configurations.update(message["entries"])
+        self._hooks.after_send()
+        if not self.applies_later():
+            self._hooks.on_progress()
 
     def _is_only_contact(self, node: PeerNode, message: Message) -> bool:
         """Whether a heartbeat or ack only repeats that both nodes have stored the whole log.

@@ -125,7 +125,7 @@ class MessageRules:
         """Passes a peer's message to PySyncObj through `deliver`, possibly changed, or drops it."""
         kind = message.get("type")
         if kind == "append_entries" and "prevLogIdx" in message:
-            self._append(node, message, deliver)
+            self.append(node, message, deliver)
         elif kind == "next_node_idx":
             self._ack(node, message, deliver)
             if not self._core.can_advance():
@@ -145,7 +145,8 @@ class MessageRules:
             return
         self._on_progress()
 
-    def _append(self, node: Any, message: Message, deliver: Deliver) -> None:
+    def append(self, node: Any, message: Message, deliver: Deliver) -> None:
+        """Handles log entries or a heartbeat. Unlike `incoming`, it does not wake the engine."""
         term = self._core.current_term()
         if message["term"] < term:
             self._core.send(node, {"type": "stale_term", "term": term})

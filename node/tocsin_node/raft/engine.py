@@ -753,7 +753,7 @@ class Engine:
                 parts.core.rules.release()
                 self._flush()
                 if self.members.alone or parts.core.has_work():
-                    self._kick()
+                    self._pass()
         except Exception as error:
             self._fail(error)
 
