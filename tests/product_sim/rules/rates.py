@@ -19,7 +19,7 @@ from tests.scheduler_sim import simulation
 from tests.scheduler_sim.network import Endpoint
 from tests.scheduler_sim.process import Loop
 from tests.scheduler_sim.workers import WorkerProcess
-from tocsin import Trigger
+from tocsin import BatchError, Trigger
 from tocsin.client import AsyncClient
 from tocsin.errors import RetryLater
 
@@ -166,7 +166,15 @@ class Rates(simulation.Simulation):
             for _ in range(rng.choice((1, 2, 6)))
         ]
         self.works |= {work.number: work for work in works}
-        await self.client.trigger_many(map(_trigger_of, works))
+        while True:
+            try:
+                await self.client.trigger_many(map(_trigger_of, works))
+                break
+            except BatchError as error:
+                # Edits that a fault has delayed can overtake each of the leader's tries.
+                is_overtaken = all("changed concurrently" in each.message for each in error.refused)
+                if not (is_overtaken and len(error.refused) == len(works)):
+                    raise
         for work in works:
             work.accepted = self.world.now
             self.note(f"{work} is accepted, with priority {work.priority}")

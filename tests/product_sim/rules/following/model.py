@@ -83,6 +83,7 @@ class Chains:
         self._merging, self._merged = set(), set()  # the pieces and runs that replace undone ones
         self._followed_ends = {}  # by follower, the state that it has read
         self._written_off = set()  # runs
+        self._counted = set()  # those of `_missed` of which the list has only a count
 
     # What handlers do
 
@@ -286,7 +287,9 @@ class Chains:
                 yield run
         with_gaps = {row.job for row in rows if row.kind == "gap"}
         for run, job in self._unfollowed():
-            if job not in with_gaps and not self._may_wait(job, []):
+            if (run, job) in self._missed and job in counted and job not in with_gaps:
+                self._counted.add((run, job))  # The list had no room for its row.
+            elif job not in with_gaps and not self._may_wait(job, []):
                 yield f"the run of {job} after {run}"
 
     def owed(self, now):
@@ -328,6 +331,7 @@ class Chains:
             for run in list(self._calls)
             for job in FOLLOWERS.get(_job_of(run), ())
             if self._has_succeeded(run) and not self._followers[run, job]
+            if (run, job) not in self._counted
             if (run, job) not in self._missed or not self._may_be_evicted(self._calls[run])
         ]
 
