@@ -6,6 +6,7 @@ from tests.features.test_in_order import JOB, MINUTE, PARAMS, Bank
 from tests.features.test_later import HOUR, NOW
 from tocsin import AttemptFailed, Permanent, Trigger, Worker
 from tocsin.testing import Cluster
+from tocsin_node.core.command import TriggerJob
 from tocsin_node.replica import Replica
 from tocsin_node.service.jobs import _repair_undone
 
@@ -92,7 +93,8 @@ async def test_an_edit_of_one_job_does_not_reorder_a_batch(bank, monkeypatch):
     execute_many, edits = Replica.execute_many, [True]
 
     async def after_an_edit(replica, batch, **options):
-        if len(batch) == 3 and edits and edits.pop():
+        trigger_count = sum(isinstance(each, TriggerJob) for each in batch)
+        if trigger_count == 3 and edits and edits.pop():
             await bank.define(REFUND, priority=7)
         return await execute_many(replica, batch, **options)
 

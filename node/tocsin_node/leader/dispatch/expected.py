@@ -113,4 +113,6 @@ def _successes(reports: Commands) -> Iterator[tuple[str, int]]:
 def followers(state: State, run: Run) -> Iterator[Run]:
     """The runs that the success of a leased run creates for the jobs that run `after` it."""
     if run.job in state.dependants and on_end.has_followers(run):
-        yield from dependants.following(state, changed(run, state=RunState.SUCCEEDED))
+        for follower in dependants.following(state, changed(run, state=RunState.SUCCEEDED)):
+            if not dependants.needs_each_day(state, follower):  # A later entry creates those.
+                yield follower
