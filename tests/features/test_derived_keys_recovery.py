@@ -3,7 +3,7 @@
 import asyncio
 import sqlite3
 import threading
-from contextlib import closing
+from contextlib import closing, contextmanager
 from unittest import mock
 
 import pytest
@@ -13,6 +13,7 @@ from tests.support.mailing import fail_first_attempt, shop  # noqa: F401
 from tests.support.old_schemas import held_at
 from tocsin import After, Job, Permanent, Trigger, Worker
 from tocsin._transport.channel import Router
+from tocsin.client import _trigger_stream
 from tocsin.errors import BatchError, OutcomeUnknown, Snooze
 from tocsin.idempotency import create_table, once
 from tocsin.worker._link import _identity
@@ -20,6 +21,7 @@ from tocsin.worker._link import _identity
 # ruff: noqa: F811
 
 
+@contextmanager
 def losing_one_trigger(*, takes_effect, error):
     """The next call that triggers `mail` fails with an unknown outcome."""
     call, lost = Router.call, []
@@ -34,7 +36,13 @@ def losing_one_trigger(*, takes_effect, error):
             raise error
         raise error("the connection was lost", request_id=request.request_id)
 
-    return mock.patch.object(Router, "call", losing)
+    # On the stream, an unknown outcome leads to a single call too.
+    with (
+        mock.patch.object(Router, "call", losing),
+        mock.patch.object(_trigger_stream, "RECENT_S", 0),
+    ):
+        yield
+    assert lost
 
 
 @pytest.mark.parametrize("is_batch", [False, True], ids=["one", "many"])

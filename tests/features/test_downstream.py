@@ -310,7 +310,10 @@ async def test_a_follower_that_is_deleted_after_such_an_edit_is_no_success(
     await shop.client.delete_job("convert")
     await shop.ran("scan")
     assert shop.started == ["scan", "convert", "scan"]
-    await shop.assert_unknown(run, "default/convert")
+    if has_archive:  # A deletion keeps the archived runs.
+        assert await shop.outcome(run) == "convert FAILED"
+    else:
+        await shop.assert_unknown(run, "default/convert")
 
 
 async def test_the_followers_of_an_earlier_end_are_no_steps_after_a_retry(shop):
