@@ -4,8 +4,8 @@ The tests count Python calls, so the machine's load does not change their result
 """
 
 import asyncio
-import cProfile
-import pstats
+import sys
+from collections import Counter
 from contextlib import contextmanager
 from datetime import UTC
 from unittest.mock import patch
@@ -17,6 +17,7 @@ from tocsin import AsyncClient, Permanent, Trigger, Worker
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2
 from tocsin_node import replica
+from tocsin_node.core import machine
 from tocsin_node.core.command import CancelRuns, Complete, RequestKey
 from tocsin_node.core.rules.by_request import dismissing
 from tocsin_node.core.rules.resources import eviction, splitting
@@ -37,10 +38,14 @@ def calls_of_entries():
     counts, apply_payloads = [], replica.apply_payloads
 
     def counted(*arguments):
-        with cProfile.Profile(builtins=False) as profile:
-            results = apply_payloads(*arguments)
-        counts.append(pstats.Stats(profile).total_calls)
-        return results
+        events = Counter()
+        # cProfile would also count the calls of other threads, such as the worker's.
+        sys.setprofile(lambda frame, event, argument: events.update([event]))
+        try:
+            return apply_payloads(*arguments)
+        finally:
+            sys.setprofile(None)
+            counts.append(events["call"])
 
     with patch.object(replica, "apply_payloads", counted):
         yield counts
@@ -62,7 +67,9 @@ def failing_worker(calls, slots):
     return worker
 
 
-async def test_failed_times_and_their_repair_take_entries_of_bounded_work():
+async def test_failed_times_and_their_repair_take_entries_of_bounded_work(monkeypatch):
+    monkeypatch.setattr(splitting, "RUNS_PER_FULL_LIST", 0)  # Both sizes get equally full entries.
+
     async def most_calls(count):
         calls = []
         async with Cluster.embedded(patience=600) as cluster:
@@ -81,6 +88,29 @@ async def test_failed_times_and_their_repair_take_entries_of_bounded_work():
             return max(counts)
 
     assert await most_calls(900) < 1.5 * await most_calls(300)
+
+
+async def test_an_entry_ends_fewer_runs_once_their_list_is_full(monkeypatch):
+    counts, apply_entry = [], machine.apply_entry
+
+    def counted(state, index, stamp_ms, commands):
+        counts.append(sum(isinstance(each, Complete) for each in commands))
+        return apply_entry(state, index, stamp_ms, commands)
+
+    monkeypatch.setattr(machine, "apply_entry", counted)
+    with lowered({"rules.undone_work.undone.ENTRIES_MAX": 4}):
+        async with Cluster.embedded(patience=600) as cluster:
+            client = AsyncClient(cluster._pool(), timeout=600)
+            policies = {"latest_only": False, "overlap": "allow", "lease": "10m"}
+            await client.apply_job("post", handler="post", cron="* * * * *", **policies)
+            await cluster.serve(failing_worker([], slots=200))
+            await cluster.advance("10m")
+            await client.pause_queue("default")
+            await cluster.advance("120m")
+            counts.clear()
+            await client.resume_queue("default")
+            await cluster.advance("1s")
+    assert (sum(counts), max(counts)) == (120, 13)
 
 
 @pytest.mark.parametrize("page_size", [1, 7])
