@@ -123,6 +123,7 @@ class Play(simulation.Play):
             return True
         if "dropped" in self._count_kinds or self._removal_times.get(job, since) > since:
             return True
+        since -= timedelta(seconds=1)  # Two workers' reports can overtake each other.
         rivals = {name: self._rival_count(name, since) for name in self._end_times}
         if sum(rivals.values()) > self.limits["finished_runs"]:
             return True
