@@ -89,7 +89,7 @@ MUTATIONS = (
         _work_ids._place,
         "checkpoint.hex()",
         "0",
-        _reports("a shared key", seed=25),
+        _reports("a shared key", seed=55),
     ),
     Mutation(
         "the followers of a repeated run get new keys",
