@@ -89,7 +89,6 @@ class Repairs(Check):
                 lambda other, life: other is request and (request.error or self._leaves_out(life))
             )
             self._forget_refused(request)
-            self._forget_hidden(request)
         elif request.method == "reconcile_runs" and request.reply:
             for each in request.reply.jobs:
                 if each.row_count and (life := self.history.jobs.get(each.job)):
@@ -115,14 +114,6 @@ class Repairs(Check):
                 if other is request and life.name == step.job:
                     within = (t for t in times if ms(step.from_time) <= t <= ms(step.to_time))
                     times -= {t for t in within if life.result_at(t) is not None}
-
-    def _forget_hidden(self, request):
-        """problems.md: only an admin sees the rows from before a namespace lost its grant."""
-        for (other, life), times in self._owed.items():
-            if other is request and request.user.name != "admin":
-                team = site.team_of(life.name)
-                lost_ms = self.sim.replicas.state_of(team).access.offboarded_ms(team)
-                times -= {time for time in times if time <= lost_ms}
 
     def _forget(self, is_gone):
         self._owed = {key: times for key, times in self._owed.items() if not is_gone(*key)}
