@@ -14,16 +14,26 @@ from operator import attrgetter, countOf
 
 from tocsin_node.core.batch import Grants, Group, size
 from tocsin_node.core.command import Command, Release
-from tocsin_node.core.model import FINAL_STATES, Run, RunProgress, RunState
+from tocsin_node.core.model import FINAL_STATES, Overlap, Run, RunProgress, RunState, namespace_of
 from tocsin_node.core.result import HALTED, Applied, Reason, Rejected, Result
 from tocsin_node.leader.dispatch import expected, explain, features, prefetch
 from tocsin_node.leader.dispatch.ahead import Ahead, Choice
+from tocsin_node.leader.dispatch.capacity import JOB
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.paces import Paces
 from tocsin_node.leader.dispatch.picking import Picker
 from tocsin_node.leader.dispatch.placement import Batch, Placement
 from tocsin_node.leader.dispatch.prompts import ROUND_MS
-from tocsin_node.leader.dispatch.ready import BLOCKED, GRANTING, NOWHERE, READY, Offer, Ticket
+from tocsin_node.leader.dispatch.ready import (
+    BLOCKED,
+    GRANTING,
+    NAMESPACE,
+    NOWHERE,
+    QUEUE,
+    READY,
+    Offer,
+    Ticket,
+)
 from tocsin_node.leader.dispatch.returns import Returns
 from tocsin_node.leader.dispatch.sessions import (
     Assigned,
@@ -45,6 +55,7 @@ from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 # log entry, and applying a large entry delays reads.
 BATCHES_IN_FLIGHT_MAX = 6
 AHEAD_MAX = 50  # a proposal that creates more runs than this does not also grant them
+LINGERING_LEASES_MAX = 32  # each report of a worker with more would cost too many checks
 BUSY_WORKERS_MIN = 200  # with leases; so many are paced as a crowd
 LATER_MS = 60_000  # a new leader dispatches before it loads the runs that wait longer than this
 LATER_STEP = 200  # how many of those it loads in each pass
@@ -443,6 +454,31 @@ class Dispatcher(LeaderLoop):
             loop = asyncio.get_running_loop()
             loop.call_soon(self._deliver, placement, batches, results[asked:])
         return results[:asked]
+
+    def may_linger(self, session: Session) -> bool:
+        """Whether a worker's successes may wait for the next trigger's entry; see gathering.py.
+
+        All of its leases count, because an unanswered report makes it hold back later ones.
+        """
+        if not self._replica.gathering.expects_trigger() or session.draining:
+            return False
+        if self.holders.count(session.instance_id) > LINGERING_LEASES_MAX:
+            return False
+        return not any(map(self._is_awaited, self.holders.held_by(session.instance_id)))
+
+    def _is_awaited(self, name: str) -> bool:
+        """Whether a caller or another run may wait for a leased run to end."""
+        state, placement = self._replica.state, self._placement
+        run = state.runs[name]
+        if name in self._replica.gathering.watched or run.job in state.dependants:
+            return True
+        spec = run.template
+        if spec.overlap is not Overlap.ALLOW or spec.concurrency_key or run.origin.child:
+            return True
+        if placement.has_blocked((JOB, run.job)):
+            return True
+        limits = (QUEUE, spec.queue), (NAMESPACE, namespace_of(run.job))
+        return not placement.ready.closed.isdisjoint(limits)
 
     def _may_grant_ahead(self, run_count: int) -> bool:
         """Whether a proposal may grant its runs. Many are left to `Picker`, which is faster."""

@@ -64,6 +64,7 @@ class RunWatches:
         self._by_parent: _Index = {}  # the watches that also want the children of their runs
         self._watch_limit = NodeLimit(replica, shares.WATCHES, WATCHES_MAX)
         self._closed = False
+        replica.gathering.watched = self._by_run
         replica.subscribe(self._on_changes)
 
     def close(self) -> None:
@@ -128,7 +129,9 @@ class RunWatches:
         """Has `_on_changes` wake a watch until the `with` ends."""
         indexes = [self._by_run, self._by_parent] if watch.filter.with_children else [self._by_run]
         self._watches.add(watch)
-        if not watch.runs:
+        if watch.runs:
+            self._replica.gathering.end_lingering()
+        else:
             self._unnamed.add(watch)
         for index in indexes:
             for name in watch.runs:

@@ -32,6 +32,7 @@ class _Merged:
     group: Successes = field(default_factory=lambda: Successes([], [], []))
     size_bytes: int = 0  # total size of the run names and results
     parts: list[tuple[slice, Callback]] = field(default_factory=list)
+    lingering: asyncio.Future[None] | None = None  # its wait for the next trigger
 
 
 class ReportMerger:
@@ -47,7 +48,12 @@ class ReportMerger:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def offer(
-        self, reports: Sequence[Command | Group], callback: Callback, *, expects_grant: bool = False
+        self,
+        reports: Sequence[Command | Group],
+        callback: Callback,
+        *,
+        expects_grant: bool = False,
+        may_linger: bool = False,
     ) -> bool:
         """Adds a frame's reports to the next merged proposal, if they are just a few successes.
 
@@ -55,6 +61,7 @@ class ReportMerger:
 
         Args:
             expects_grant: the dispatcher is about to grant this worker new runs.
+            may_linger: the reports may wait for the next trigger's entry.
         """
         own = reports[0] if len(reports) == 1 else None
         if not isinstance(own, Successes) or len(own.runs) > SMALL_RUNS:
@@ -65,8 +72,11 @@ class ReportMerger:
             # merged into the proposal would have to wait for all of those entries.
             return False
         merged, size_bytes = self._open, sum(map(len, own.runs)) + sum(map(len, own.results))
+        gathering = self._replica.gathering
+        if not may_linger:
+            gathering.end_lingering()
         if merged is None or merged.size_bytes + size_bytes > GROUP_BYTES_MAX:
-            merged = self._open = _Merged()
+            merged = self._open = _Merged(lingering=gathering.linger() if may_linger else None)
             task = spawn(self._propose(merged, expects_grant), "storing merged reports")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -79,7 +89,7 @@ class ReportMerger:
         return True
 
     async def _propose(self, merged: _Merged, expects_grant: bool) -> None:
-        await self._replica.gathering.wait(expects_grant=expects_grant)
+        await (merged.lingering or self._replica.gathering.wait(expects_grant=expects_grant))
         if self._open is merged:
             self._open = None
         results = None
