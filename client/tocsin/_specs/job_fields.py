@@ -445,7 +445,7 @@ ATTRIBUTE_FIELDS = (
     Field(
         "max_attempts",
         Number(1, 1000),
-        "Attempts per run, including the first.",
+        "Attempts per run, including the first. An in_order job gets enough for over an hour.",
         attribute="retry_policy.max_attempts",
         default="3",
     ),

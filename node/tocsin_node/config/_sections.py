@@ -343,7 +343,9 @@ class LimitsConfig(Section):
         default=256 * 1024, alias="payload", description="Maximum size of a job's payload."
     )
     result_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "1B", "64KiB"))] = Field(
-        default=16 * 1024, alias="result", description="Maximum size of a run's result."
+        default=16 * 1024,
+        alias="result",
+        description="Maximum size of a run's result. Python handlers can return at most 16 KiB.",
     )
     jobs: Count = Field(default=1_000_000, description="Maximum jobs in the cluster.")
     jobs_per_namespace: Count = Field(
