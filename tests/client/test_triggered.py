@@ -316,3 +316,29 @@ async def test_what_cannot_be_meant_is_an_error_before_anything_is_sent() -> Non
 
 
 def undeclared_twice(ctx: Context) -> None: ...
+
+
+async def test_a_wait_that_times_out_gives_the_current_state() -> None:
+    started, may_end = asyncio.Event(), asyncio.Event()
+
+    async def work(ctx: Context) -> None:
+        started.set()
+        await may_end.wait()
+
+    worker = Worker()
+    worker.add_handler("work", work)
+    async with Cluster.embedded(patience=WITHIN) as c:
+        await c.client.apply_job("a/b", handler=work)
+        await c.serve(worker)
+        await c.advance(1)
+        run = await c.client.trigger("a/b")
+        await asyncio.wait_for(started.wait(), WITHIN)
+        # It was leased in the entry that created it, so no watch reports a change.
+        assert (await c.client.get_run(run.name)).revision == run.revision
+        for downstream in False, True:
+            with pytest.raises(tocsin.WaitTimeout, match="is still LEASED"):
+                await run.wait(0.01, downstream=downstream)
+        may_end.set()
+        await run.wait(WITHIN)
+        assert (await run.wait(0)).state is RunState.SUCCEEDED
+        assert (await c.client.wait_run(run.name, timeout=0)).state is RunState.SUCCEEDED

@@ -50,6 +50,7 @@ async def ends(
         async with _waiting.within(timeout, spent), asyncio.TaskGroup() as tasks:
             chains.start(roots, tasks)
     except TimeoutError:
+        await _waiting.read_last(source, chains.runs)
         unended = [run for run in chains.runs.values() if not run.state.is_final]
         if unended:
             message = _waiting.still_unended(unended, timeout)

@@ -18,6 +18,7 @@ from tocsin._watches import WATCHED_RUNS_MAX
 from tocsin.client import _blocked_loop, _wait_reasons
 from tocsin.client._calling_run import is_in_handler
 from tocsin.errors import (
+    ApiError,
     DeadlineExceeded,
     NotAllowed,
     NotFound,
@@ -34,6 +35,7 @@ POLL_FIRST_S = 0.5  # without a first message from the watch
 POLL_AFTER_S = 3.0  # without a later one; an idle watch sends a heartbeat every 2 s
 POLL_PAUSE_MAX_S = 2.0
 STALE_AFTER_S = 5.0  # without a message or a poll, a timeout says that the states may be old
+LAST_READ_S = 0.5  # for which a wait whose time is up may still read its runs
 CHECK_EVERY_S = 10.0  # between checks that a watched run still exists
 EVICTED_AFTER_S = 12.0  # for which a slow watch may still deliver a run that a poll cannot find
 ARCHIVED_WITHIN_S = 30.0  # for which an archive that is behind may still get an evicted run
@@ -64,7 +66,9 @@ async def read(source: Source, name: str, timeout: float | None) -> Run:
         WaitTimeout: no node answered in time.
     """
     try:
-        async with within(timeout):
+        async with within(timeout) as limit:
+            if timeout is not None and timeout < LAST_READ_S:
+                limit.reschedule(asyncio.get_running_loop().time() + LAST_READ_S)
             return await _read(source, name)
     except TimeoutError:
         message = f"could not read {name} from any node within {timeout:g} s"
@@ -97,9 +101,14 @@ async def ends(
             for wait in waits:
                 wait.start(tasks)
     except TimeoutError:
+        is_stale = any(wait.is_stale() for wait in waits)
+        if not is_stale:
+            await read_last(source, known, progress)
         found = [known[name] for name in names]
         unended = [run for run in found if not run.state.is_final]
-        if any(wait.is_stale() for wait in waits):
+        if not unended:
+            return found
+        if is_stale:
             message = f"no current state of {_named(unended)} could be read within {timeout:g} s"
         else:
             message = still_unended(unended, timeout)
@@ -110,6 +119,24 @@ async def ends(
             error.hint = _not_readable(names)
         raise error from None
     return [known[name] for name in names]
+
+
+async def read_last(source: Source, known: dict[str, Run], progress: Progress = None) -> None:
+    """Updates runs in turn, until one has not ended. Call it before a wait reports a timeout.
+
+    A short wait ends before its watch has answered. A watch also never reports a lease that was
+    granted in the entry that created the run, because that is no later revision.
+    """
+    with contextlib.suppress(TimeoutError, ApiError):
+        async with asyncio.timeout(LAST_READ_S):
+            for seen in [run for run in known.values() if not run.state.is_final]:
+                run = await source.get_run(seen.name)
+                if run.revision >= seen.revision:
+                    known[run.name] = run
+                if progress is not None and run.revision > seen.revision:
+                    progress(run)
+                if not known[seen.name].state.is_final:
+                    return
 
 
 def still_unended(runs: list[Run], timeout: float | None) -> str:
