@@ -160,8 +160,11 @@ class Play(simulation.Simulation):
         self.variation.finish(self)
 
     def _do(self, work):
-        if not self.run_until(self.endpoint.loop.spawn(work).done, EPISODE_WITHIN):
+        task = self.endpoint.loop.spawn(work)
+        if not self.run_until(task.done, EPISODE_WITHIN):
             self.fail(f"{work.__qualname__} did not end")
+        elif error := task.exception():  # Its loop may report that only after the play has ended.
+            self.crashed(error)
         self.run_for(0)
 
     def _episode_of(self, job):
