@@ -8,12 +8,11 @@ from collections.abc import Iterator
 
 from tocsin_node.core import endings
 from tocsin_node.core.model import Period, Run
-from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.rules.undone_work import undone, written_off
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind, overlaps, unfolded
-from tocsin_node.planning.undone import Row
+from tocsin_node.planning.undone import Row, is_another_teams
 
 
 def given_up_rows(state: State, job: str) -> Iterator[Row | None]:
@@ -45,7 +44,7 @@ def _is_counted(state: State, run: Run, counted: list[Period]) -> bool:
         return False
     if undone.entry_of_run(state, run.job, run.name) is not None:
         return False
-    if written_off.has_run(state, run) or offboarding.is_apart(state, run):
+    if written_off.has_run(state, run) or is_another_teams(state, run):
         return False
     return any(overlaps(period, each) for each in counted)
 

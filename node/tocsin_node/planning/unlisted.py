@@ -5,7 +5,7 @@ failed before the list existed. A repair of a period takes those times as furthe
 
 Without an entry, only the run itself knows its idempotency key and its finished parts. A time can
 therefore be repaired if its run is still stored, or if it never had one. Any other row gets a `fix`
-that says why it cannot.
+that says why it cannot. The run of an earlier team counts as not stored.
 
 Generators yield between small steps, and the state may change during each pause.
 """
@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from tocsin.diagnostics import Advice
 from tocsin_node.core.model import Condition, Job, Period, Run
 from tocsin_node.core.model.periods import single, span
-from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request.finishing import Busy
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks
@@ -31,7 +30,7 @@ from tocsin_node.planning.downstream import TooLarge
 from tocsin_node.planning.graph import Span
 from tocsin_node.planning.states import END_MS, JobStates, is_dismissed, stale_times
 from tocsin_node.planning.timeline import TimeState
-from tocsin_node.planning.undone import Row
+from tocsin_node.planning.undone import Row, is_another_teams
 
 TIMES_MAX = 100_000  # without a success, that one request examines in all of its jobs
 
@@ -139,7 +138,7 @@ class Unlisted:
         if is_own_cancellation and exclusions.is_excluded(state, spec, each.time_ms):
             return None  # It had a run only under earlier calendars.
         run = state.runs.get(each.run.name) if each.run else None
-        if run is None or offboarding.is_apart(state, run):
+        if run is None or is_another_teams(state, run):
             return _Case.EVICTED
         return self._unless_listed(run)
 

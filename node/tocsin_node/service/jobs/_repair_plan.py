@@ -21,6 +21,7 @@ from tocsin_node.core.model import Cause, Job, Overlap, Period, Run, RunState
 from tocsin_node.core.model.periods import span
 from tocsin_node.core.rerun import RestOfRepair
 from tocsin_node.core.result import Reason
+from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import failed_parts, finishing, recreating, relisting
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.kernel import checks
@@ -179,6 +180,9 @@ class JobPlanner:
                 continue
             run = self._state.runs.get(row.run)
             is_hidden = hidden_work.is_hidden(self._state, row, self._caller)
+            if is_hidden and self._period is not None:
+                yield (yield from self._of_hidden(row))
+                continue
             self.hidden_count += row.weight if is_hidden and not row.quiet else 0
             if is_hidden or (only is not None and row.run not in only):
                 yield None
@@ -209,6 +213,12 @@ class JobPlanner:
                 yield self._of_counted_retry(name) or self._of_unfinished(name)
             else:
                 yield self._of_counted_retry(name)
+
+    def _of_hidden(self, row: Row) -> Generator[None, None, Step | None]:
+        """A period has a step for every time without a success, even if its row is hidden."""
+        if hidden_work.are_skipped_times(row):
+            return (yield from self._of_row(row))
+        return Step(hidden_work.times_of(row), Action.REFUSE, hidden_work.REFUSAL)
 
     def _rows(self, unlisted: Sequence[Row]) -> Iterator[Row]:
         listed = undone.rows(self._state, self._job)
@@ -411,11 +421,11 @@ class JobPlanner:
         if reason is not None:
             return Step(row, Action.REFUSE, advice.why_refused(reason))
         is_ordered = job.template.overlap is Overlap.IN_ORDER
-        if is_ordered and row.is_unlisted and self.work.times:
-            # It must wait for those times, but could be evicted meanwhile and lose its keys.
+        if is_ordered and self.work.times and self._cannot_wait_for_turn(row, run):
             self._room, self._why_full = 0, _AFTER_BACKFILL
         # With a period, earlier times may have been refused, so `in_order` runs need room too.
-        if self.work.size >= self._room and not (is_ordered and self._period is None):
+        needs_room = not is_ordered or self._period is not None or self._why_full == _AFTER_BACKFILL
+        if needs_room and self.work.size >= self._room:
             return Step(row, Action.REFUSE, self._why_full)
         if row.is_unlisted or self._may_leave_list(row, run):
             self.work.unlisted.add(row.run)
@@ -432,6 +442,18 @@ class JobPlanner:
         self.work.relisted.append(row.run)
         unlisted = row._replace(parts=(), part_count=0)
         return Step(unlisted, Action.RELIST, run_count=1, warnings=warnings)
+
+    def _cannot_wait_for_turn(self, row: Row, run: Run | None) -> bool:
+        """Whether a run could lose its keys as one of `work.times`.
+
+        An unlisted one may be evicted before its turn. For a stored run from before an offboarding,
+        `BeginRepair` creates a new one.
+        """
+        if row.is_unlisted:
+            return True
+        if run is None or recreating.is_needed(run):
+            return False
+        return offboarding.is_apart(self._state, run)
 
     def _may_leave_list(self, row: Row, run: Run | None) -> bool:
         """Whether a later result could unlist a run of the period before its retry is applied."""
