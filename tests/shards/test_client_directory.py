@@ -9,8 +9,10 @@ from tests.support import released
 from tests.support.api import until
 from tests.support.raft import free_address
 from tests.support.shards import sharded
+from tests.support.spanning import move
 from tocsin import Client, Job
 from tocsin._transport.directory import Directory
+from tocsin.client import _trigger_stream
 from tocsin.errors import Unavailable
 from tocsin_node.core.sharding import Ownership, Phase
 
@@ -135,3 +137,37 @@ async def test_a_released_client_triggers_in_all_shards_and_waits_for_a_move(clu
         await until(lambda: "GetJob" in methods or running.done())
     sharding.put(Ownership("blue", epoch, Phase.ACTIVE))
     assert (await running).split() == ["20", address]
+
+
+async def test_a_trigger_stream_follows_a_namespace_that_has_moved(cluster, monkeypatch):
+    monkeypatch.setattr(_trigger_stream, "RECENT_S", 3600)
+    monkeypatch.setattr(_trigger_stream, "IDLE_S", 3600)
+    monkeypatch.setattr(_trigger_stream, "LOCATE_EVERY_S", 3600)
+    names = []
+
+    async def trigger():
+        names.append((await client.trigger("red/a")).name)
+
+    async def has_new_stream():
+        await trigger()
+        return "StreamTriggers" in at_target
+
+    async with cluster.client() as client:
+        await learn(client)
+        with calls_to(await cluster.leader(1)) as at_source:
+            await trigger()
+            await trigger()
+        assert at_source == ["TriggerJob", "StreamTriggers"]
+        moving = asyncio.create_task(move(cluster, "red", 0))
+        while not moving.done():
+            await trigger()
+        await moving
+        await trigger()  # The source passes it on.
+
+        monkeypatch.setattr(_trigger_stream, "LOCATE_EVERY_S", 0)
+        with calls_to(await cluster.leader(0)) as at_target:
+            await until(has_new_stream)
+            await cluster.stop_shard(1)
+            await trigger()
+        assert "TriggerJob" not in at_target
+    assert sorted((await cluster.state(0)).runs) == sorted(names)
