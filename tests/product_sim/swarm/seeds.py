@@ -21,6 +21,7 @@ from tests.product_sim.swarm import (
     careless,
     connections,
     days,
+    fast_paths,
     finishing,
     floods,
     following,
@@ -97,7 +98,10 @@ def play(seed, *, verbose=False):
     One in 64 deploys during a pause, while runs have checkpoints.
     One in 64 is a history of the five rules. In one of 32, followers read their upstream runs.
     In one of 64, timers are moved and cancelled through an outbox.
+    One in eight first plays the fast paths, so that it keeps its own history too.
     """
+    if seed % 8 == 6:
+        fast_paths.play(seed, verbose=verbose)
     if seed % 64 == 20:
         return waiting_changes.play(seed, verbose=verbose)
     if seed % 64 == 60:
