@@ -1,5 +1,6 @@
 """Builds a `Job` from parsed field values, given as options or in a job file."""
 
+import operator
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -37,6 +38,7 @@ START_LEAD = timedelta(seconds=3)
 
 NESTED: Mapping[str, Callable[..., Any]] = {"retry_policy": RetryPolicy, "notify": Notify}
 _REQUIRING_FIELDS = tuple(each for each in (*WORK_FIELDS, *ATTRIBUTE_FIELDS) if each.requires)
+_schedule_values = operator.itemgetter(*(each.key for each in SCHEDULE_FIELDS))
 
 
 def build_job(
@@ -75,12 +77,12 @@ def with_day_zone(job: Job, zone: str | None) -> Job:
 
 def attributes_of(fields: Sequence[Field], options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns `Job` keyword arguments for the fields that are set."""
-    _check_required(fields, options)
+    given = [field for field in fields if options[field.key] != field.unset]
+    _check_required(given, options)
     groups: dict[str, dict[str, Any]] = {}
-    for field in fields:
-        if options[field.key] != field.unset:
-            parent, _, name = field.attribute.rpartition(".")
-            groups.setdefault(parent, {})[name] = options[field.key]
+    for field in given:
+        parent, _, name = field.attribute.rpartition(".")
+        groups.setdefault(parent, {})[name] = options[field.key]
     attributes = groups.pop("", {})
     return attributes | {parent: NESTED[parent](**group) for parent, group in groups.items()}
 
@@ -97,6 +99,8 @@ def schedules_of(options: Mapping[str, Any], default_zone: str | None = None) ->
     Raises:
         SpecError: options that contradict each other or that would be ignored.
     """
+    if not any(_schedule_values(options)):
+        return []
     zone: str | None = options["tz"] or default_zone
     local = options["every_local"]
     zoned = options["cron"] or local

@@ -23,10 +23,10 @@ from tocsin._specs.values import AFTER, NEED, PAYLOAD, Text
 from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import After, Job, Need
 
-_LITERAL_FIELDS = tuple(
-    replace(each, kind=Text("TEXT", str.encode)) if each.kind is PAYLOAD else each
+_LITERAL_FIELDS = {
+    each.key: replace(each, kind=Text("TEXT", str.encode)) if each.kind is PAYLOAD else each
     for each in FIELDS
-)
+}
 # `paused` has no effect on a stored job.
 _PATCH_KEYS = {each.key for each in FIELDS} - {"paused"}
 

@@ -59,9 +59,10 @@ FILE_KEYS = {
     "kubernetes": ("mapping", "A pod template, run by `tocsin worker kubernetes`."),
     "payload_base64": ("text", "A binary payload for `handler`, in Base64."),
 }
-KEYS = frozenset({*FILE_KEYS, *(field.key for field in FIELDS)})
+_FIELDS = {field.key: field for field in FIELDS}
+_SCHEDULE_FIELDS = {field.key: field for field in SCHEDULE_FIELDS}
+KEYS = frozenset({*FILE_KEYS, *_FIELDS})
 _UNSET_OPTIONS = {field.key: field.unset for field in FIELDS}
-_SCHEDULE_KEYS = frozenset(field.key for field in SCHEDULE_FIELDS)
 _SCHEDULE_KINDS = ("cron", "every_local", "every", "at")  # in the order of `schedules_of`
 # The keys that can set each field that the cluster names in its errors.
 _KEYS_BY_API_FIELD = {field.attribute: (field.key,) for field in FIELDS if field.attribute} | {
@@ -353,7 +354,7 @@ def job_from(
     folder: str = "",
     default_cwd: str = "",
     default_zone: str | None = None,
-    fields: Sequence[Field] = FIELDS,
+    fields: Mapping[str, Field] = _FIELDS,
 ) -> Job | None:
     """Builds the job, or adds to `parsed.faults`."""
     node, faults = parsed.node, parsed.faults
@@ -400,7 +401,7 @@ def job_from(
         return None
 
 
-def options_from(parsed: Parsed, fields: Sequence[Field]) -> dict[str, Any]:
+def options_from(parsed: Parsed, fields: Mapping[str, Field]) -> dict[str, Any]:
     """Parses a mapping of some of `fields`, which need not make a job. Raises BadDocuments."""
     tree = parsed.node.tree()
     assert isinstance(tree, dict), "the caller passes a mapping"
@@ -423,11 +424,11 @@ def _schedules(value: Any, reader: _Reader, default_zone: str | None) -> list[An
         if not isinstance(item, dict):
             reader.fault(path, f"got {shown(item)}, expected one of cron, every or at")
             continue
-        keys = known_keys(item, _SCHEDULE_KEYS, path, reader.faults)
+        keys = known_keys(item, _SCHEDULE_FIELDS, path, reader.faults)
         if sum(key in keys for key in _SCHEDULE_KINDS) != 1:
             reader.fault(path, "expected exactly one of cron, every or at")
             continue
-        options = reader.options(keys, SCHEDULE_FIELDS, path)
+        options = reader.options(keys, _SCHEDULE_FIELDS, path)
         try:
             made.extend(schedules_of(options, default_zone))
         except ValueError as error:
@@ -486,20 +487,21 @@ class _Reader:
         self._warnings.append(Fault(path, message, mistake=mistake))
 
     def options(
-        self, tree: Mapping[str, Any], fields: Sequence[Field], path: str
+        self, tree: Mapping[str, Any], fields: Mapping[str, Field], path: str
     ) -> dict[str, Any]:
         """Parses the value of each option. An omitted option gets its `unset` value."""
         options = _UNSET_OPTIONS.copy()
-        for field in [each for each in fields if each.key in tree]:
-            key = field.key
+        for key in filter(tree.__contains__, fields):
             if tree[key] is None:
                 continue
             try:
-                options[key] = _parsed(field, tree[key])
+                options[key] = _parsed(fields[key], tree[key])
             except ValueError as error:
                 self.fault(join(path, key), str(error))
         for key, value in tree.items():
-            if value is None or (value in ("", []) and key in _SCHEDULE_KEYS and not options[key]):
+            if value is None or (
+                value in ("", []) and key in _SCHEDULE_FIELDS and not options[key]
+            ):
                 self.warn(join(path, key), NO_VALUE)
         if tree.get("parts") in ("listed", "list", "true"):
             fix = "for a list that each run makes, write {listed: true}"

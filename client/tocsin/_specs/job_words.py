@@ -6,10 +6,11 @@ This is the inverse of `job_documents`.
 import base64
 import contextlib
 import functools
+import itertools
 import json
 import operator
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -40,11 +41,9 @@ _UNSET: tuple[object, ...] = (None, "", [], {})
 _LOOKS_TYPED = re.compile(r"[-+0-9.eE]+|None|NONE")
 _OTHER_LINE_BREAK = re.compile("[\x85\u2028\u2029]")
 
-# A job sets few of its attributes, so the others are written only once, from a blank job.
+# A job sets few of its attributes, and only those are written.
 _values = operator.attrgetter(*(field.path[0] for field in ATTRIBUTE_FIELDS))
-_BLANK = Job(name="", handler="")
-_BLANK_VALUES = _values(_BLANK)
-_BLANK_WRITTEN = {field.key: field.written(_BLANK) for field in ATTRIBUTE_FIELDS}
+_BLANK_VALUES = _values(Job(name="", handler=""))
 
 
 def words_of(job: Job) -> dict[str, str]:
@@ -56,6 +55,7 @@ def words_of(job: Job) -> dict[str, str]:
         "schedules": None,
         "after": None,
         **_work(job),
+        **{field.key: None for field in ATTRIBUTE_FIELDS},
         **written_attributes(job),
     }  # in this order
     if job.notify is not None and job.notify.events:
@@ -172,20 +172,17 @@ _Dumper.add_representer(str, _represented)
 _WRITER = Writer(_Dumper, width=96)
 
 
-def _work_forms(job: Job) -> list[dict[str, Any]]:
+def _work_forms(job: Job) -> Iterator[dict[str, Any]]:
     """The ways to write the handler and payload, most readable first. Some are lossy."""
-    ways = []
     work = dict(_work(job))
     for key in ("args", "http", "kubernetes"):
         if key in work:
             work[key] = _reduced(json.loads(work[key])) if key == "http" else json.loads(work[key])
     if "payload" not in work:
-        ways.append({key: value for key, value in work.items() if value})
+        yield {key: value for key, value in work.items() if value}
     if not job.payload.startswith(b"@"):  # in a job file, that would name a file to read
-        ways.append({"handler": job.handler, "payload": job.payload.decode("utf-8", "replace")})
-    encoded = base64.b64encode(job.payload).decode()
-    ways.append({"handler": job.handler, "payload_base64": encoded})
-    return ways
+        yield {"handler": job.handler, "payload": job.payload.decode("utf-8", "replace")}
+    yield {"handler": job.handler, "payload_base64": base64.b64encode(job.payload).decode()}
 
 
 def _reduced(request: Any) -> Any:
@@ -202,12 +199,11 @@ def _usual_request() -> Any:
 
 
 def written_attributes(job: Job) -> dict[str, Any]:
-    """The written form of everything but the handler and the payload."""
+    """The written form of everything that a job sets, except the handler and the payload."""
     written = {"schedules": [written_schedule(schedule) for schedule in job.schedules]}
-    written |= _BLANK_WRITTEN
-    for field, value, blank in zip(ATTRIBUTE_FIELDS, _values(job), _BLANK_VALUES, strict=True):
-        if value != blank:
-            written[field.key] = field.written(job)
+    is_set = map(operator.ne, _values(job), _BLANK_VALUES)
+    for field in itertools.compress(ATTRIBUTE_FIELDS, is_set):
+        written[field.key] = field.written(job)
     return written
 
 
