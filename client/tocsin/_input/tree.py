@@ -106,6 +106,8 @@ def known_keys(
     Args:
         guesses: The advice for each unknown key that people often try.
     """
+    if len(faults) <= FAULTS_MAX and all(map(known.__contains__, tree)):
+        return dict(tree)
     written: dict[str, str] = {}
     for key in tree:
         if len(faults) > FAULTS_MAX:

@@ -104,9 +104,9 @@ def schedules_of(options: Mapping[str, Any], default_zone: str | None = None) ->
     zone: str | None = options["tz"] or default_zone
     local = options["every_local"]
     zoned = options["cron"] or local
-    if options["start"] == RelativeTime(timedelta()) and not options["cron"]:
+    if not options["cron"] and options["start"] == RelativeTime(timedelta()):
         options = {**options, "start": RelativeTime(START_LEAD)}
-    _check_required(SCHEDULE_FIELDS, {**options, "cron": zoned})
+    _check_required(SCHEDULE_FIELDS, {**options, "cron": zoned} if local else options)
     bounds: dict[str, Any] = {
         f"{name}_time": options[name] and resolve_time(options[name], zone, option=f"--{name}")
         for name in ("start", "end")
@@ -190,7 +190,7 @@ def _handler_work(options: Mapping[str, Any]) -> tuple[str, bytes]:
     payload: bytes = options["payload"] or b""
     # A base64 payload is stored exactly as given, and one from `http` is already validated.
     if not options["content_type"] and "skips_validation" not in options:
-        if payload:
+        if payload and "is_from_args" not in options:
             check_json(payload)
         # A user's own handler may also be called notify. Only subscriptions use the built-in one.
         subscriptions = (value for key, value in options.items() if key.startswith("notify_"))

@@ -446,6 +446,7 @@ def _add_work(values: Mapping[str, Any], options: dict[str, Any], reader: _Reade
         elif key == "args" and key in values:
             if isinstance(values[key], dict):
                 options["payload"] = Job.json(**values[key])
+                options["is_from_args"] = True  # so it is a valid JSON object
             else:
                 reader.fault(key, "expected a mapping of handler arguments")
         elif key in values:
@@ -513,20 +514,6 @@ class _Reader:
 
 
 def _parsed(field: Field, value: Any) -> Any:
-    def one(item: Any) -> Any:
-        if isinstance(item, dict) and isinstance(field.kind, Options):
-            item = field.kind.join(item)
-        if not isinstance(item, str):
-            advice = TEXT_ADVICE.get(field.key, "put the value in quotes")
-            raise SpecError(f"got {shown(item)}, expected text; {advice}")
-        found = field.kind.parse(item)
-        if isinstance(found, RelativeTime):
-            raise SpecError(
-                f"{shown(item)} is not a time that stays the same when the file is applied again: "
-                "write it like 2026-11-29T07:00:00Z, or use cron for a daily time"
-            )
-        return found
-
     if isinstance(field.kind, Compound):
         return field.kind.parse(value)
     if isinstance(field.kind, Pairs):
@@ -534,10 +521,26 @@ def _parsed(field: Field, value: Any) -> Any:
             # The value is not quoted, because it is often `NAME=secret`.
             found = "a list" if isinstance(value, list) else "one value"
             raise SpecError(f"got {found}, expected names and values, such as {{NAME: value}}")
-        return {key: one(item or "") for key, item in value.items()}
+        return {key: _parsed_item(field, item or "") for key, item in value.items()}
     if field.repeated:
-        return tuple(one(item) for item in (value if isinstance(value, list) else [value]))
-    return one(value)
+        items = value if isinstance(value, list) else [value]
+        return tuple(_parsed_item(field, item) for item in items)
+    return _parsed_item(field, value)
+
+
+def _parsed_item(field: Field, item: Any) -> Any:
+    if isinstance(item, dict) and isinstance(field.kind, Options):
+        item = field.kind.join(item)
+    if not isinstance(item, str):
+        advice = TEXT_ADVICE.get(field.key, "put the value in quotes")
+        raise SpecError(f"got {shown(item)}, expected text; {advice}")
+    found = field.kind.parse(item)
+    if isinstance(found, RelativeTime):
+        raise SpecError(
+            f"{shown(item)} is not a time that stays the same when the file is applied again: "
+            "write it like 2026-11-29T07:00:00Z, or use cron for a daily time"
+        )
+    return found
 
 
 def _json_of(node: Node, key: str, reader: _Reader) -> Any:

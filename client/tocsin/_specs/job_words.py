@@ -6,11 +6,10 @@ This is the inverse of `job_documents`.
 import base64
 import contextlib
 import functools
-import itertools
 import json
 import operator
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -41,9 +40,8 @@ _UNSET: tuple[object, ...] = (None, "", [], {})
 _LOOKS_TYPED = re.compile(r"[-+0-9.eE]+|None|NONE")
 _OTHER_LINE_BREAK = re.compile("[\x85\u2028\u2029]")
 
-# A job sets few of its attributes, and only those are written.
+_BLANK = Job(name="", handler="")
 _values = operator.attrgetter(*(field.path[0] for field in ATTRIBUTE_FIELDS))
-_BLANK_VALUES = _values(Job(name="", handler=""))
 
 
 def words_of(job: Job) -> dict[str, str]:
@@ -56,7 +54,7 @@ def words_of(job: Job) -> dict[str, str]:
         "after": None,
         **_work(job),
         **{field.key: None for field in ATTRIBUTE_FIELDS},
-        **written_attributes(job),
+        **_differences(job, _BLANK),
     }  # in this order
     if job.notify is not None and job.notify.events:
         values["notify_on"] = sorted(event_names(job.notify))
@@ -78,25 +76,16 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
     Raises:
         ValueError: no document can express the job; the message says why.
     """
-    return document_without(job, None if defaults is None else written_attributes(defaults))
-
-
-def document_without(job: Job, defaults: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Like `document_of`, for the `written_attributes` of defaults that many jobs share."""
     job = _with_own_shell(with_own_days(job))
-    usual = dict(defaults or {})
-    if job.needs:
-        usual.pop("overlap", None)  # With needs, the default is another.
-    for key in _chosen_policies(job):
-        usual.pop(key, None)
+    chosen = _chosen_policies(job)
     left_out = {each.setting for each in job.inferred if each.reason or defaults is not None}
     if job.overlap_policy is OverlapPolicy.IN_ORDER and job.uid and job.hold_key is None:
         # The stored job holds no keys, but one from a file would.
         job = replace(job, hold_key=False)
     written = {
         key: value
-        for key, value in written_attributes(job).items()
-        if value != usual.get(key) and value not in _UNSET and key not in left_out
+        for key, value in _differences(job, defaults or _BLANK, always=chosen).items()
+        if value not in _UNSET and key not in left_out
     }
     for key, required in (("on_excluded", job.exclusions), ("max_per_key", job.concurrency_key)):
         if not required:
@@ -139,6 +128,8 @@ def with_own_days(job: Job) -> Job:
 def _chosen_policies(job: Job) -> Sequence[str]:
     """The policies to write even if they equal the defaults, since others might be inferred."""
     keys = [*job.outdated_defaults] if job.has_earlier_defaults else ["misfire", "overlap"]
+    if job.needs:
+        keys.append("overlap")  # With needs, the default is another.
     if job.notify is not None:
         keys += ["max_attempts", "retry_initial", "retry_max"]
     elif job.overlap_policy is OverlapPolicy.IN_ORDER:
@@ -198,12 +189,19 @@ def _usual_request() -> Any:
     return json.loads(HttpPayload(url="http://x", timeout_s=None).to_json_bytes())
 
 
-def written_attributes(job: Job) -> dict[str, Any]:
-    """The written form of everything that a job sets, except the handler and the payload."""
-    written = {"schedules": [written_schedule(schedule) for schedule in job.schedules]}
-    is_set = map(operator.ne, _values(job), _BLANK_VALUES)
-    for field in itertools.compress(ATTRIBUTE_FIELDS, is_set):
-        written[field.key] = field.written(job)
+def _differences(job: Job, other: Job, always: Collection[str] = ()) -> dict[str, Any]:
+    """The written form of a job's schedules and attributes, where another job's differs.
+
+    Most attributes are equal, and comparing them is cheaper than writing them.
+    """
+    written = {}
+    if job.schedules != other.schedules:
+        written["schedules"] = [written_schedule(schedule) for schedule in job.schedules]
+    for field, own, others in zip(ATTRIBUTE_FIELDS, _values(job), _values(other), strict=True):
+        if field.key in always:
+            written[field.key] = field.written(job)
+        elif own != others and (value := field.written(job)) != field.written(other):
+            written[field.key] = value
     return written
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from tocsin._owner_labels import from_file
-from tocsin._specs.job_words import document_without, dumped, name_for_defaults, written_attributes
+from tocsin._specs.job_words import document_of, dumped, name_for_defaults
 from tocsin._specs.times import show_local
 from tocsin.cli import _complete, _output
 from tocsin.cli._names import check_namespace
@@ -87,13 +87,13 @@ def exported(client: Client, job: Job, *, full: bool) -> Mapping[str, Any]:
 
 
 def _documents(client: Client, jobs: Iterable[Job], *, full: bool) -> Iterator[Mapping[str, Any]]:
-    defaults: dict[tuple[str, ...], Mapping[str, Any] | None] = {}
+    defaults: dict[tuple[str, ...], Job | None] = {}
     for job in jobs:
         scope = (job.name.partition("/")[0], job.handler, job.queue, repr(job.notify))
         try:
             if scope not in defaults:
                 defaults[scope] = None if full else _defaults(client, job)
-            yield document_without(job, defaults[scope])
+            yield document_of(job, defaults[scope])
         except ValueError as error:
             raise click.ClickException(str(error)) from error
 
@@ -118,7 +118,7 @@ def _named(client: Client, names: Sequence[str], filter_: str) -> list[Job]:
     return list(found.values())
 
 
-def _defaults(client: Client, job: Job) -> Mapping[str, Any] | None:
+def _defaults(client: Client, job: Job) -> Job | None:
     """The cluster's defaults for this job; None if the caller is no editor and cannot ask."""
     try:
         # The namespace may have no grant for the default queue, and subscriptions have their own
@@ -126,6 +126,6 @@ def _defaults(client: Client, job: Job) -> Mapping[str, Any] | None:
         name = name_for_defaults(job.name)
         minimal = Job(name=name, handler=job.handler, queue=job.queue, notify=job.notify)
         defaults = client.apply_job(from_file(minimal), validate_only=True).job
-        return written_attributes(replace(defaults, queue="default", notify=None))
+        return replace(defaults, queue="default", notify=None)
     except NotAllowed:
         return None
