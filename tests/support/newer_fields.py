@@ -11,5 +11,6 @@ def make_newer(monkeypatch: pytest.MonkeyPatch, schema: int, *names: str) -> Non
     """Replaces the table with one in which these fields, such as `Job.priority`, need a schema."""
     monkeypatch.setattr(_newer_fields, "_SCHEMAS", {f"tocsin.v1.{name}": schema for name in names})
     monkeypatch.setattr(_newer_fields, "_NEWEST", schema)
-    with_own_cache = functools.cache(_newer_fields._may_hold_any.__wrapped__)
-    monkeypatch.setattr(_newer_fields, "_may_hold_any", with_own_cache)
+    for name in "_fields_to_check", "_may_hold_any":
+        with_own_cache = functools.cache(getattr(_newer_fields, name).__wrapped__)
+        monkeypatch.setattr(_newer_fields, name, with_own_cache)
