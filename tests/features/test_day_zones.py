@@ -1,6 +1,6 @@
 """A job's day is the same in its parameters, and in the dates that select its times."""
 
-from datetime import date
+from datetime import UTC, date, datetime, timedelta
 
 import pytest
 
@@ -70,6 +70,23 @@ async def test_a_timer_from_before_the_zone_keeps_its_day():
         await cluster.serve(worker)
         await cluster.advance("11m")
     assert days == {"on-demand": 24}
+
+
+@pytest.mark.parametrize(("zone", "hour"), [("America/Los_Angeles", 3), (TOKYO, 20)])
+async def test_a_zone_moves_no_time_of_a_job_that_takes_no_day(zone, hour):
+    times, first = [], datetime(2027, 1, 10, hour, tzinfo=UTC)
+
+    async def dump(ctx):
+        times.append(ctx.nominal_time)
+
+    async with Cluster.embedded(now=first - timedelta(minutes=1)) as cluster:
+        for tz in None, zone:
+            worker = Worker(app="shop", tz=tz)
+            worker.job(every="24h", start=first, name="dump")(dump)
+            await worker.sync_async(cluster.client)
+            await cluster.serve(worker)
+            await cluster.advance("25h")
+    assert times == [first + timedelta(days=count) for count in range(3)]
 
 
 async def test_an_unknown_zone_is_refused():

@@ -91,7 +91,7 @@ def _moved(
         return planned
     old, new = job.spec, _with_moves(planned, None)
     before = old.moves or Moves()
-    if old.written_schedules == new.written_schedules and _has_same_zone(old, new):
+    if _gives_runs_the_same(old, new):
         return _with_moves(new, old.moves)
     mark_s = mark_ms // SECOND_MS
     # Earlier kept times leave the timetable, but still have their days for a repair.
@@ -124,6 +124,13 @@ def _with_moves(spec: JobSpec, moves: Moves | None) -> JobSpec:
     if all(each.moves == moves for each in spec.schedules):
         return spec
     return replace(spec, schedules=tuple(replace(each, moves=moves) for each in spec.schedules))
+
+
+def _gives_runs_the_same(old: JobSpec, new: JobSpec) -> bool:
+    """Whether runs get the same times and days. Only a parameter tells them a day in the zone."""
+    if old.written_schedules != new.written_schedules:
+        return False
+    return _has_same_zone(old, new) or not (dates.day_params(old) or dates.day_params(new))
 
 
 def _has_same_zone(old: JobSpec, new: JobSpec) -> bool:
