@@ -42,6 +42,11 @@ class Stops(Check):
     def retried(self, run, before, previous_definition):
         run.is_stopped = False
 
+    def requeued(self, run):
+        """repair.md: a repair retries a failed part while the other parts continue."""
+        if run.parent and run.shown.part_name in self._failed[run.parent]:
+            self._failed[run.parent].remove(run.shown.part_name)
+
     def updated(self, run, before):
         """The parts that have failed count under an edit's `stop_on_failure` and `tolerate`."""
         job = run.definition

@@ -6,6 +6,7 @@ from tests.product_sim.definitions import is_left_out, nominal_times
 from tests.product_sim.model import ms
 from tocsin_node.core import shares
 from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.rules.undone_work import undone
 
 
 def repair_of(history, run):
@@ -101,6 +102,16 @@ class Repairs(Check):
                 state = self.sim.replicas.state_of(site.team_of(life.name))
                 if capacity.refusal(state, shares.PENDING_RUNS, life.name) is not None:
                     times -= {time for time in times if life.result_at(time) is not None}
+
+    def evicted(self, run):
+        """repair.md: an unlisted failure needs its run, even if the plan had still found that."""
+        if run.parent:
+            return
+        state = self.sim.replicas.state_of(site.team_of(run.name))
+        unlisted = {t for t in run.times if undone.entry_at(state, run.life.name, t) is None}
+        for (request, life), times in self._owed.items():
+            if life is run.life and request in self.history.requests:
+                times -= {time for time in unlisted if life.result_at(time) is not None}
 
     def _leaves_out(self, life):
         """A repair leaves out the jobs that a deploy has removed."""
