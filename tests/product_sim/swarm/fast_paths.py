@@ -41,7 +41,9 @@ PAUSES = 0, 0, 0.01, 0.3, 0.99, 3.1
 PERIOD_S = 4  # of the jobs with jitter
 TIME_COUNT = 4
 GROUP_S = 0.25  # schedules.md: the longest that a job with jitter waits for others
-LATENCY = 0.04  # seconds from a fire to its handler, or from a handler's end to its wait's return
+LATENCY = 0.04  # seconds from a fire to its handler
+# Seconds from a handler's end to its wait's return. fast-paths.md: a report may linger for 50 ms.
+HEARD_WITHIN = LATENCY + 0.05
 AFTERMATH = 8.0  # seconds after a fault, in which clients and workers reconnect
 
 
@@ -113,7 +115,8 @@ class FastPaths(simulation.Simulation):
     def __init__(self, *args):
         super().__init__(*args)
         rng = self.rng = random.Random(f"fast paths {self.seed}")
-        self.config = site.config({"pending_runs": 1_000})
+        # These nodes have no archive, from which a wait could read an evicted run.
+        self.config = site.config({"runs_per_job": 1_000})
         self.works = {}  # by number
         self.fired = defaultdict(list)
         self._has_shards = rng.random() < 0.4
@@ -296,9 +299,9 @@ class FastPaths(simulation.Simulation):
             state = RunState.FAILED if work.fate == "fail" else RunState.SUCCEEDED
             if run.state.is_final and not (run.state is state and run.result in work.ends):
                 self.fail(f"Waits: {work} is returned as {run.state} with {run.result}")
-            if is_calm and not run.state.is_final and now > ends[-1] + LATENCY:
+            if is_calm and not run.state.is_final and now > ends[-1] + HEARD_WITHIN:
                 self.fail(f"Waits: one has missed the end of {work}")
-        if is_calm and now > max(ends) + LATENCY:
+        if is_calm and now > max(ends) + HEARD_WITHIN:
             self.fail(f"Waits: the one for {works[0]} returns {now - max(ends):.3f} s late")
 
     def _judge_times(self):
