@@ -76,6 +76,7 @@ def threads(site: Site, scale: float) -> Figures:
 
 
 def many(site: Site, scale: float) -> Figures:
+    time.sleep(ARCHIVE_S)  # A faster loop leaves more runs to archive, which would count here.
     return _produce(site, "many", math.ceil(BULK * scale))
 
 
