@@ -1,5 +1,6 @@
 """Draining a worker process from afar, over the death of the leader that was asked."""
 
+import asyncio
 import os
 import signal
 import subprocess
@@ -8,9 +9,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tocsin import AsyncClient, Job, RunState
+from tocsin.cli import cli
 
 
 class Started:
@@ -87,6 +90,13 @@ async def _one(client: AsyncClient) -> bool:
     return len(await client.list_workers()) == 1
 
 
+async def _drain_in_process(cluster, worker_id):
+    """A new process could take longer to start than the leader keeps a frozen worker's session."""
+    words = ["-c", str(cluster.scratch.config), "worker", "drain", worker_id]
+    environment = cluster.scratch.client_environment()
+    return await asyncio.to_thread(CliRunner().invoke, cli, words, env=environment)
+
+
 async def test_the_command_line_drains_and_waits(
     three: ProcessCluster, workers: Started, tmp_path: Path
 ) -> None:
@@ -122,13 +132,13 @@ async def test_the_command_line_drains_and_waits(
         await client.cancel_runs([run.name])
         two = workers.shell("w2")
         await three.until("it is back", lambda: _one(client))
-        missing = three.tocsin("worker", "drain", "w1")
-        assert (missing.returncode, "no worker w1" in missing.stderr) == (3, True), missing.stderr
+        missing = await _drain_in_process(three, "w1")
+        assert (missing.exit_code, "no worker w1" in missing.stderr) == (3, True), missing.stderr
         os.kill(two.pid, signal.SIGSTOP)
         try:
-            silent = three.tocsin("worker", "drain", "w2")
+            silent = await _drain_in_process(three, "w2")
         finally:
             os.kill(two.pid, signal.SIGCONT)
-        assert silent.returncode == 5, silent.stderr
+        assert silent.exit_code == 5, silent.stderr
         assert "frozen or disconnected" in silent.stderr
         assert two.wait(PATIENCE_S) == 0, "it reads what it was asked when it goes on"
