@@ -89,6 +89,26 @@ async def test_a_zone_moves_no_time_of_a_job_that_takes_no_day(zone, hour):
     assert times == [first + timedelta(days=count) for count in range(3)]
 
 
+@pytest.mark.parametrize(("zone", "hour"), [("America/Los_Angeles", 3), (TOKYO, 20)])
+async def test_a_follower_gets_each_day_once_when_its_upstream_gets_a_zone(zone, hour):
+    days, first = [], datetime(2027, 1, 10, hour, tzinfo=UTC)
+
+    async def dump(): ...
+
+    async def report(day: date):
+        days.append(day.day)
+
+    async with Cluster.embedded(now=first - timedelta(minutes=1)) as cluster:
+        for tz in None, zone:
+            worker = Worker(app="shop", tz=tz)
+            worker.job(every="24h", start=first, name="dump", latest_only=False)(dump)
+            worker.job(after=["dump"], name="report", params={"day": "today"})(report)
+            await worker.sync_async(cluster.client)
+            await cluster.serve(worker)
+            await cluster.advance("37h")
+    assert days == ([10, 11, 12, 13, 14] if zone == TOKYO else [10, 11, 12])
+
+
 async def test_an_unknown_zone_is_refused():
     async with Cluster.embedded() as cluster:
         with pytest.raises(InvalidArgument, match="day_zone"):

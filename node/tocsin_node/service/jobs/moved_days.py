@@ -91,7 +91,7 @@ def _moved(
         return planned
     old, new = job.spec, _with_moves(planned, None)
     before = old.moves or Moves()
-    if _gives_runs_the_same(old, new):
+    if _gives_runs_the_same(state, job, new):
         return _with_moves(new, old.moves)
     mark_s = mark_ms // SECOND_MS
     # Earlier kept times leave the timetable, but still have their days for a repair.
@@ -126,11 +126,24 @@ def _with_moves(spec: JobSpec, moves: Moves | None) -> JobSpec:
     return replace(spec, schedules=tuple(replace(each, moves=moves) for each in spec.schedules))
 
 
-def _gives_runs_the_same(old: JobSpec, new: JobSpec) -> bool:
+def _gives_runs_the_same(state: State, job: Job, new: JobSpec) -> bool:
     """Whether runs get the same times and days. Only a parameter tells them a day in the zone."""
-    if old.written_schedules != new.written_schedules:
+    if job.spec.written_schedules != new.written_schedules:
         return False
-    return _has_same_zone(old, new) or not (dates.day_params(old) or dates.day_params(new))
+    if _has_same_zone(job.spec, new):
+        return True
+    return not any(map(dates.day_params, [job.spec, new, *_followers(state, job.name)]))
+
+
+def _followers(state: State, name: str) -> Iterator[JobSpec]:
+    """The jobs that run `after` one, also indirectly. They take their days from it."""
+    names, seen = [name], {name}
+    for upstream in names:
+        for follower in state.dependants.get(upstream, ()):
+            if follower not in seen and follower in state.jobs:
+                seen.add(follower)
+                names.append(follower)
+                yield state.jobs[follower].template
 
 
 def _has_same_zone(old: JobSpec, new: JobSpec) -> bool:
