@@ -88,7 +88,12 @@ EDITS = (
     Edit("calendars", STEPS, {}, {"exclude": OTHER_OFF}, **SCHEDULED),
     Edit("on_excluded", STEPS, NEXT, ON_OFF, **SCHEDULED),
     Edit("after", STEPS, {"after": "load"}, starts=(TIMERS,)),
-    Edit("after", STEPS, {"after": "load:any"}, starts=(AFTER,)),
+    Edit(
+        "after",
+        STEPS,
+        {"after": "load:any", "labels": {"tocsin.intended": "any-parts"}},
+        starts=(AFTER,),
+    ),
     Edit("after", Undo.DISMISS, {"after": "spare"}, starts=(AFTER,)),
     Edit("fixed_delay_ms", Undo.DISMISS, {"fixed_delay": "20m"}, WHOLE, starts=(TIMERS,)),
     Edit("fixed_delay_ms", STEPS, {"fixed_delay": "20m"}, starts=(DELAY,)),
