@@ -69,6 +69,19 @@ async def test_a_returning_pipeline_follows_what_its_retired_top_has_finished(bi
     assert await billing.rows() == []
 
 
+async def test_a_returning_pipeline_follows_the_evicted_runs_of_its_deleted_top(billing):
+    top = EACH_HOUR | {"keep_runs": 1}
+    await billing.deploy(bill=top, report=FOLLOWER)
+    await billing.cluster.advance("2h40m")
+    await billing.deploy()
+    await billing.serve("bill")
+    await billing.cluster.advance("1m")
+    await billing.await_deletions()
+    assert not await billing.exists("bill")
+    await billing.deploy(bill=top, report=FOLLOWER)
+    assert await repair(billing, gap=True) == [1, 2, 3]
+
+
 async def test_a_sync_brings_back_a_follower_before_its_upstream_job(billing):
     await billing.client.trigger("shop/report", delay="30d")
     await billing.cluster.advance("40m")

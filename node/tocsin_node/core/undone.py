@@ -218,7 +218,7 @@ class LateSuccess(Record, frozen=True):
     """A run that succeeded while its job was retired, and so may have started no follower."""
 
     period: Period
-    end_time_ms: int
+    end_time_ms: int  # 0 if the run was evicted, and so may have ended before the retirement
 
 
 class WriteOff(Record, frozen=True):

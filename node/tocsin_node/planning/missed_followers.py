@@ -127,14 +127,17 @@ class _Rows:
         if has_new or (lacks_successes and not is_counted):
             self._is_partial |= _may_have_evicted(self._state, upstream, is_in_absence)
 
-    def add_deleted(self, upstream: str, since_ms: int) -> None:
+    def add_deleted(self, upstream: str, since_ms: int, times: tuple[Awaited, ...]) -> None:
         """Adds the followers of the last successes of an upstream job that was deleted too."""
         deletion = deletions.latest(self._state, upstream)
         if deletion is None or not (self._needs_times and _follows_success(self._spec, upstream)):
             return
+        periods = {e.period.nominal_time_ms: e.period for e in times if e.job == upstream}
         for late in deletion.late_successes:
             if late.end_time_ms >= since_ms:
                 self._add_success(upstream, deletion.uid, late.period)
+            elif not late.end_time_ms and (period := periods.get(late.period.nominal_time_ms)):
+                self._add_success(upstream, deletion.uid, period)
 
     def add_evicted(self, upstream: Job, times: tuple[Awaited, ...]) -> None:
         """Adds the followers of the times that the job awaited, if their runs are gone."""
@@ -236,7 +239,7 @@ def of_return(
         rows.add_evicted(upstream, awaited_times)
         if times is not None and has_range:
             rows.add_rescheduled(upstream, times)
-        rows.add_deleted(upstream.name, since_ms)
+        rows.add_deleted(upstream.name, since_ms, awaited_times)
     return rows.entries()
 
 
@@ -253,7 +256,11 @@ def _earlier_times(state: State, job: Job, gap: Gap) -> Iterator[int]:
 
 
 def late_successes(state: State, job: Job) -> tuple[LateSuccess, ...]:
-    """The newest times that a retired job has done since, for the record of its deletion."""
+    """The newest times that a retired job has done since, for the record of its deletion.
+
+    An evicted run's end is unknown, and is given as 0. Its time counts only for a follower that
+    still awaited it.
+    """
     if state.schema < GAP_ROWS_SCHEMA or not holds.is_retired(state, job.name):
         return ()
     found = [
@@ -262,7 +269,24 @@ def late_successes(state: State, job: Job) -> tuple[LateSuccess, ...]:
         if run.state is RunState.SUCCEEDED and run.origin.period and run.end_time_ms
     ]
     retired_ms = state.pauses[job.name].retired_ms
-    return tuple(each for each in found[-LATE_MAX:] if each.end_time_ms >= retired_ms)
+    late = [each for each in found[-LATE_MAX:] if each.end_time_ms >= retired_ms]
+    if _may_have_evicted(state, job, lambda ended: (ended.end_time_ms or 0) >= retired_ms):
+        times = _evicted_successes(state, job, LATE_MAX - len(late))
+        late += (LateSuccess(single(time_ms), 0) for time_ms in times)
+    return tuple(late)
+
+
+def _evicted_successes(state: State, job: Job, count: int) -> Iterator[int]:
+    """Among a job's newest `count` times, those that have succeeded and whose runs are gone."""
+    results, before_ms = ResultReader(state, job), job.mark_time_ms + 1
+    for _ in range(count):
+        time_ms = windows.decided_before(state, job, before_ms - 1)
+        if time_ms is None:
+            return
+        is_stored = f"{job.name}/{utc_name(time_ms)}" in state.runs
+        if not is_stored and results.at(time_ms) is RunState.SUCCEEDED:
+            yield time_ms
+        before_ms = time_ms
 
 
 # -- an edit of `after`
