@@ -75,7 +75,7 @@ async def test_a_calendar_is_created_used_and_edited(site, page, inspect, click,
     await click("Edit", "link")
     await field("Days").fill("Sat-Mon")
     await click("Review changes")
-    await expect(review).to_contain_text("scheduled times of 1 job")
+    await expect(review).to_contain_text("future and waiting times of 1 job")
     await expect(review.locator("ins")).to_have_text("+ Weekly: Mon, Sat, Sun, 00:00 to 24:00")
     await click("Save")
     await page.wait_for_url("**/calendars/red/holidays")
