@@ -128,3 +128,24 @@ def test_the_times_between_a_deletion_and_restore_jobs_are_listed(site, tmp_path
     parts = (BILL, "acme"), (BILL, "globex"), ("pay/report", "")
     assert Counter(started) == Counter((job, hour, part) for job, part in parts for hour in (3, 4))
     assert listed(site) == []
+
+
+def test_a_handled_time_is_owed_once_a_person_has_asked_for_it_again(site):
+    """The request says that the lost cluster had not done it, and a cancellation does not do it."""
+    site(f"job dismiss {BILL}")
+    site.client.apply_job("pay/sum", handler="work", cron="0 3 * * *", latest_only=False)
+    site.restore(at(5))
+    site.advance(30)
+    site(f"cluster resume --skip-until {at(4):%FT%TZ} --yes")
+    period = f"--from {at(3):%FT%TZ} --to {at(4):%FT%TZ}"
+    assert calls_of(site, f"job repair pay/sum {period} --yes --no-wait")[1] == []
+
+    site.client.pause_job("pay/sum")
+    site(f"job backfill pay/sum {period} --again --yes")
+    site.advance(5)
+    site("job backfill pay/sum --cancel")
+    site.client.resume_job("pay/sum")
+    site.advance(5)
+    assert listed(site) == [("pay/sum", "cancelled", ())]
+    assert calls_of(site, "job repair pay/sum --yes --no-wait")[1] == [("pay/sum", 3, "")]
+    assert listed(site) == []

@@ -101,8 +101,11 @@ class NoRepeats(Check):
         is_again = "~" in name and "~repair" not in name and run.shown.create_index == history.index
         if history.asked("retry_runs") or (is_again and not run.shown.upstream):
             return
+        # recovery.md: a handled time is owed once `--again` has asked for it.
+        is_retry_of_again = "~" in name and "~repair" not in name and not run.shown.upstream
+        done = ("succeeded",) if is_retry_of_again else ("succeeded", "handled")
         assert any(
-            time.state not in ("succeeded", "handled")
+            time.state not in done
             or time.is_awaited
             or 0 < run.shown.origin.rerun < time.handled_index  # recovery.md: repairs still run
             or memory.may_be_stale(history, time)
