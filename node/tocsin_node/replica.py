@@ -385,7 +385,7 @@ class Replica:
             return None
         return Rejected(
             Reason.SCHEMA_TOO_OLD,
-            f"this request needs schema {schema}, but schema {self.state.schema} is held by "
+            f"this request needs schema {schema}, but schema {self.state.schema} is pinned by "
             f"{', '.join(holders)}: it works after tocsin cluster upgrade finalize",
             {"held_by": ",".join(holders)},
         )

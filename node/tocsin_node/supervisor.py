@@ -63,8 +63,8 @@ def main(node_id: str, path: str, data_dir: str, level: str, *flags: str) -> int
         file = folders.lock_file(config.data_dir, node_id)
         lock(os.open(file, os.O_RDWR | os.O_CREAT, 0o600), wait=False)
     except OSError as error:
-        held = "is held by another node process" if isinstance(error, BlockingIOError) else ""
-        problem = held or f"cannot be used: {error.strerror}"
+        in_use = "is in use by another node process" if isinstance(error, BlockingIOError) else ""
+        problem = in_use or f"cannot be used: {error.strerror}"
         print(f"error: data folder {config.node_data_dir(node_id)} {problem}", file=sys.stderr)
         return EXIT_NOT_STARTED
     return asyncio.run(Supervisor(config, node_id, level).run(flags))

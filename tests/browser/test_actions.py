@@ -274,14 +274,14 @@ async def test_a_pause_holds_and_resume_says_what_starts(site, page, click, insp
     await page.get_by_label("Note").fill("ann: <b>upgrade</b>")
     await inspect("pause")
     await page.get_by_label("Note").press("Enter")
-    await expect(page.locator("main")).to_contain_text("Paused and held: ann: <b>upgrade</b>")
+    await expect(page.locator("main")).to_contain_text("Paused: ann: <b>upgrade</b>")
     job = await client.get_job("data/load")
     assert job.held
     await expect(page.locator("main")).to_contain_text("Silent until then.")
     assert round((job.resume_time - job.update_time) / timedelta(hours=1)) == 4
 
     await click("Resume")
-    await expect(page.locator("#question")).to_contain_text("1 held run will start now")
+    await expect(page.locator("#question")).to_contain_text("1 waiting run will start now")
     await page.get_by_label("Skip what came due").check()
     await inspect("resume")
     await click("Confirm")

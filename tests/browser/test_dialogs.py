@@ -112,13 +112,13 @@ async def test_resume_counts_what_waits_when_it_is_confirmed(site, page, user, i
     await user.visit(site, "/jobs/default/load")
     await site.run("load")
     await user.click("Resume")
-    await user.reads("1 held run will start now")
+    await user.reads("1 waiting run will start now")
 
     for count in 2, 3:
         await expect(page.get_by_label("This keeps changing")).to_be_hidden()
         await site.run("load")
         await user.confirm_in_vain()
-        await user.reads(f"{count} held runs will start now")
+        await user.reads(f"{count} waiting runs will start now")
     await site.run("load")
     assert site.started == []
     await page.get_by_label("This keeps changing").check()

@@ -15,7 +15,7 @@ from tocsin.types import EventKind
 async def test_a_pause_holds_followers_of_triggers_and_a_skip_keeps_them(team, skip):
     await team.create("fetch")
     await team.create("write-db", after=["fetch"])
-    assert "paused and held" in team.tocsin("job pause write-db --note ann").stdout
+    assert "write-db: paused (ann)" in team.tocsin("job pause write-db --note ann").stdout
     for name in "fetch", "fetch", "write-db":
         await team.run(name)
     await team.cluster.kill_leader()
@@ -28,7 +28,7 @@ async def test_a_pause_holds_followers_of_triggers_and_a_skip_keeps_them(team, s
     ]
     assert (problem.cause, problem.run_count, jobs) == ("held", 3, ("default/write-db",))
     printed = team.tocsin("job resume write-db" + " --skip" * skip).stderr
-    assert "starting now: 3 held runs" in printed
+    assert "starting now: 3 waiting runs" in printed
     await team.cluster.advance(1)
     assert team.started.count("write-db") == 3
 
@@ -38,7 +38,7 @@ async def test_a_hold_stops_retries_but_not_a_trigger_that_ignores_it(team):
     team.failing.add("a")
     await team.run("a")
     await team.run("a")
-    team.tocsin("job pause a --schedule-only")
+    assert "a: schedule paused" in team.tocsin("job pause a --schedule-only").stdout
     assert not (await team.client.get_job("a")).held
     assert "holding 2 waiting runs" in team.tocsin("job pause a").stderr
     await team.cluster.advance("1h")
@@ -57,7 +57,9 @@ async def test_schedule_only_says_that_it_does_not_end_a_hold(team):
     assert "--schedule-only" not in team.tocsin("job pause a --schedule-only").stderr
     assert "--schedule-only" not in team.tocsin("job pause a").stderr
     printed = team.tocsin("job pause a --schedule-only").stderr
-    assert "--schedule-only was ignored, because only a resume ends a hold" in printed
+    assert (
+        "--schedule-only was ignored, because only a resume lets the waiting runs start" in printed
+    )
     assert (await team.client.get_job("a")).held
 
 
@@ -85,8 +87,8 @@ async def test_the_client_holds_by_default_and_a_skip_drops_only_scheduled_work(
     await team.cluster.advance("2h")
     assert team.started == ["fetch", "fetch"]
     printed = team.tocsin("job resume write-db --skip").stderr
-    assert "skipped: 1 held run" in printed
-    assert "starting now: 2 held runs" in printed
+    assert "skipped: 1 waiting run" in printed
+    assert "starting now: 2 waiting runs" in printed
     await team.cluster.advance(1)
     assert team.started.count("write-db") == 2
 

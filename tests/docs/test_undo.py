@@ -185,7 +185,7 @@ def test_a_team_undoes_a_deploy_that_adds_changes_and_removes_a_job(stack, sourc
     assert "may be a renamed one" in run(PLAN)
     reconciled = run(RECONCILE)
     assert orphan.name in reconciled
-    assert re.findall("warning: (.*?),", printed(RESUME)) == ["shop/purge: stays held"]
+    assert re.findall("warning: (.*?),", printed(RESUME)) == ["shop/purge: stays paused"]
     assert "created shop/purge" in printed(AUDIT)
     run(FILL)
     end = datetime.now(UTC)

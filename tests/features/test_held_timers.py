@@ -76,7 +76,7 @@ def test_skip_cancels_no_timer_and_no_triggered_run(site):
     assert not site.calls
     told = site("job resume remind --skip").stderr
     assert "skipped" not in told
-    assert "starting now: 6 held runs" in told
+    assert "starting now: 6 waiting runs" in told
     site.advance(at(4))
     assert list(states(site).values()) == ["SUCCEEDED"] * 7
 

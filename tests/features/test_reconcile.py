@@ -38,7 +38,7 @@ async def test_a_plain_resume_starts_nothing_of_the_bad_deploy(shop, scope):
     assert (
         shop.tocsin("job reconcile shop/ --dry-run") == "shop/purge: removed; would cancel 1 run\n"
     )
-    assert "shop/purge: stays held" in shop.tocsin(scope.format("resume"))
+    assert "shop/purge: stays paused" in shop.tocsin(scope.format("resume"))
     await shop.cluster.advance(1)
     assert shop.seen() == [("report", "good", "")]
 
@@ -115,7 +115,7 @@ async def test_the_timers_of_a_removed_job_wait_for_its_corrected_definition(sho
     await shop.cluster.advance(10)
     shop.deploy("good", other={})
     assert timer.name in shop.tocsin("job reconcile shop/")
-    assert "shop/remind: stays held" in await shop.resume()
+    assert "shop/remind: stays paused" in await shop.resume()
     assert shop.seen() == []
     shop.deploy("fixed", other={}, remind={})
     await shop.cluster.advance(1)

@@ -433,7 +433,7 @@ async def test_a_second_node_on_the_same_folder_is_refused(new_cluster):
     cluster = new_cluster(1)
     await cluster.start()
     second = cluster.make("n1")
-    with pytest.raises(DataDirInUse, match="n1 is held by another node process"):
+    with pytest.raises(DataDirInUse, match="n1 is in use by another node process"):
         await second.engine.start()
     leader = await cluster.leader()
     await leader.engine.propose(b"k=v")

@@ -65,7 +65,7 @@ async def test_shards_fail_alone_and_end_with_their_supervisor(tmp_path):
 
             scratch.start("second", ["-m", "tocsin_node", "--node=n1", f"-c{scratch.config}"])
             assert scratch.processes["second"].wait(PATIENCE_S) == 1
-            assert "held by another node process" in scratch.tail("second")
+            assert "in use by another node process" in scratch.tail("second")
 
             # Home crashes, and finds no disk when it is restarted.
             await wait_for(cluster, "the dashboard listens", lambda: listens(web))

@@ -273,7 +273,9 @@ class FakeClient:
 
     def pause_job(self, name: str, note: str = "", **options: Any) -> Job:
         self._note("pause_job", name, note)
-        return make_job(self._full(name), paused=True, pause_note=note, next_fire_time=None)
+        holds = options.get("hold", True)
+        job = make_job(self._full(name), paused=True, pause_note=note, next_fire_time=None)
+        return replace(job, held=holds, holds_triggers=holds)
 
     def resume_job(self, name: str, **options: Any) -> Job:
         self._note("resume_job", name)

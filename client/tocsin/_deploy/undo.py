@@ -28,7 +28,7 @@ def removal_warnings(client: Client, removed: Iterable[str]) -> Iterator[str]:
             problem = "removed, but waiting runs would still start; before you resume"
             yield f"{_some(names, len(names))}: {problem}, {step}"
         if names := [each.job for each in found if each.job_held and each.changed_count]:
-            problem = "removed, with scheduled runs that are held and listed; to cancel them"
+            problem = "removed, with scheduled runs that wait and are listed; to cancel them"
             yield f"{_some(names, len(names))}: {problem}, {step}"
 
 
@@ -80,7 +80,7 @@ def _starting(job: ReconciledJob) -> str:
 
 
 def _held(job: ReconciledJob) -> str:
-    return f"stays held, with {_runs(job)}"
+    return f"stays paused, with {_runs(job)}"
 
 
 def _runs(job: ReconciledJob) -> str:

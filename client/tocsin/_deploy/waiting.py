@@ -74,7 +74,7 @@ class WaitingRuns:
                 unserved.setdefault(f"it has no handler {run.handler}", []).append(run)
         fix = "they run while an old worker has it, and are otherwise listed as undone"
         if unserved and self._will_be_held(job):
-            fix = "the job is held, so they wait with their input"
+            fix = "the job is paused, so they wait with their input"
         yield from _lines(job, unserved, fix)
 
     def _will_be_held(self, name: str) -> bool:

@@ -80,13 +80,14 @@ def check_silent(*, silent: bool, until: datetime | None) -> None:
 
 
 def shown_pause(paused: Job | Queue | NamespacePause) -> str:
-    """Such as `paused`, or `paused and held until 2026-11-29T07:00:00Z`."""
-    held = ""
-    if isinstance(paused, Job) and paused.held:
-        stops_all = paused.holds_triggers or paused.retired
-        held = " and held" if stops_all else " and held (except triggers for now)"
+    """Such as `paused`, or `schedule paused until 2026-11-29T07:00:00Z`."""
+    state = "paused"
+    if isinstance(paused, Job) and not paused.held:
+        state = "schedule paused"
+    elif isinstance(paused, Job) and not (paused.holds_triggers or paused.retired):
+        state = "paused (except triggers for now)"
     until = f" until {shown_instant(paused.resume_time)}" if paused.resume_time else ""
-    return f"paused{held}{until}{', silent' if paused.silent else ''}"
+    return f"{state}{until}{', silent' if paused.silent else ''}"
 
 
 def _key(text: str) -> str:

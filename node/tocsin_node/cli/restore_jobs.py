@@ -99,7 +99,7 @@ def restore_jobs(
     if not (timers or resume) and (count := found.timer_count()):
         _output.note(f"next: repeat with --timers (future timers: {count:,}), then with --resume")
     elif done and not resume:
-        _output.note("next: repeat with --resume, which lets the held jobs run")
+        _output.note("next: repeat with --resume, which lets the paused jobs run")
     if plan.refused:
         click.get_current_context().exit(1)
 

@@ -259,7 +259,7 @@ def versions(
         fix = "upgrade and start every member; new features are unavailable until then"
         holders = [each.node_id for each in reports if 0 < each.held_schema < newest]
         if holders and used < newest:
-            message += f"; the schema is held by {', '.join(holders)}"
+            message += f"; the schema is pinned by {', '.join(holders)}"
             fix = "some fixes and features wait: run tocsin cluster upgrade finalize, or roll back"
         yield graded("versions", "log format", message, warns=used < newest, fix=fix)
 

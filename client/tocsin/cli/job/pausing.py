@@ -135,7 +135,7 @@ def _after_pause(job: Job, *, hold: bool) -> Iterator[str]:
     if not job.held:
         return
     if not hold:
-        yield "--schedule-only was ignored, because only a resume ends a hold"
+        yield "--schedule-only was ignored, because only a resume lets the waiting runs start"
     elif not job.holds_triggers:
         yield "warning: a trigger for now still starts; pause again after finalizing the upgrade"
     if job.held_run_count:
@@ -149,7 +149,7 @@ def _after_resume(before: Job, after: Job, *, skip: bool) -> Iterator[str]:
     count = before.held_run_count if after.skipped_run_count is None else after.skipped_run_count
     if count:
         timers = f" ({_counted(after.skipped_timer_count, 'timer')} that had come due)"
-        parts.append(_counted(count, "held run") + timers * bool(after.skipped_timer_count))
+        parts.append(_counted(count, "waiting run") + timers * bool(after.skipped_timer_count))
     if 0 < before.catchup_run_count < before.catchup_count and not skip:
         parts.append(f"{covering(before.catchup_run_count, before.catchup_count)} from the pause")
     elif before.catchup_count:
@@ -161,7 +161,7 @@ def _after_resume(before: Job, after: Job, *, skip: bool) -> Iterator[str]:
     elif not before.paused:
         yield "was not paused"
     if (released := before.held_run_count - count) > 0:
-        yield f"starting now: {_counted(released, 'held run')}, which --skip does not cancel"
+        yield f"starting now: {_counted(released, 'waiting run')}, which --skip does not cancel"
 
 
 def _counted(count: int, noun: str) -> str:

@@ -136,7 +136,7 @@ def _summary(job: ReconciledJob, *, dry_run: bool) -> str:
             f"{'would list' if dry_run else 'listed'} {times} that a bad definition lacked"
         )
     if job.held_count and job.job_held and not dry_run:
-        parts.append(f"held the job, for {_runs(job.held_count)}")
+        parts.append(f"paused the job, for {_runs(job.held_count)}")
     elif job.held_count:
         parts.append(f"cannot change {_runs(job.held_count)}")
     return "; ".join(parts)
@@ -157,7 +157,7 @@ def _advice(job: ReconciledJob, *, is_retired: bool) -> Iterator[str]:
         yield f"{wait}cancel those that you do not need: tocsin run cancel {' '.join(job.held)}"
         yield f"then check again: tocsin job reconcile {job.job}"
     if job.job_held:
-        yield f"the job stays held until you run: tocsin job resume {job.job}"
+        yield f"the job stays paused until you run: tocsin job resume {job.job}"
     for run in job.listed:
         yield (
             "after you resume the job and its namespace, list again: "

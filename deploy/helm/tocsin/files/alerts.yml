@@ -82,7 +82,7 @@ groups:
         for: 7d
         labels: {severity: warning}
         annotations:
-          summary: "An upgrade has been held for a week"
+          summary: "The schema has been pinned for a week"
           description: Some fixes and features wait. Run tocsin cluster upgrade finalize, or roll back.
       # Only the leader has the series of these three rules, so they look back across an election.
       - alert: TocsinJobHeldUp

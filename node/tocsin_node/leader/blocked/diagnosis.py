@@ -189,7 +189,7 @@ class Diagnosis:
         if pause_causes.of_job(self._state, job) is PauseCause.FAILURES:
             kind, message = kinds.AUTO_PAUSED, f"job {job.name} was {job.pause_note}"
         elif holds.pause_of(self._state, job.name).is_automatic:
-            kind, message = kinds.AUTO_PAUSED, f"job {job.name} is held because its runs failed"
+            kind, message = kinds.AUTO_PAUSED, f"job {job.name} is paused because its runs failed"
         if runs or kind is kinds.AUTO_PAUSED:
             yield Stall(
                 kind,

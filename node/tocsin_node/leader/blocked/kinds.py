@@ -51,7 +51,7 @@ NAMESPACE_PAUSED = Kind(
 )
 HELD = Kind(
     "held",
-    "some runs are held by a pause",
+    "some runs wait for the end of a pause",
     Advice("once the reason for the pause is gone, run", "tocsin job resume {job}"),
     about_job=True,
 )

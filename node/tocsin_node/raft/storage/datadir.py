@@ -147,7 +147,7 @@ class DataDir:
                 lock(lock_fd, wait=False)
             except BlockingIOError:
                 raise DataDirInUse(
-                    f"data folder {path} is held by another node process;"
+                    f"data folder {path} is in use by another node process;"
                     " stop that one or give this node a folder of its own"
                 ) from None
             _check_shard(path, shard_id)

@@ -84,7 +84,7 @@ class Obstacles:
         return self._causes.describe(blockage) + advice.as_suffix(self._causes.fix(blockage))
 
     def _held(self) -> str:
-        return f"the job is held; to release it: tocsin job resume {self._job.name}"
+        return f"the job is paused; to resume it: tocsin job resume {self._job.name}"
 
     def _of_needs(self, run: Run) -> Obstacle | None:
         if (blockage := self._causes.of_run(run, self._caller.sees)) is None:
