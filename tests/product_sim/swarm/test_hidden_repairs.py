@@ -10,6 +10,7 @@ from tests.product_sim.swarm import twins
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.schedule import Cron
 from tocsin.types import Job, Need, Param, RetryPolicy
+from tocsin_node.core.rules.pipelines import repairs
 from tocsin_node.core.rules.undone_work import folding, undone
 
 JOB, FOLLOWER = "alpha/bill", "alpha/report"
@@ -125,17 +126,41 @@ def test_a_team_repairs_the_times_that_never_had_a_run(is_listed, changes_team):
     Site().tell(story)
 
 
+async def fail_behind_skipped_times(sim):
+    order = {"concurrency_key": "line-{{param.line}}", "params": [Param("line", default="a")]}
+    skips = {"misfire_policy": "SKIP", "misfire_grace": SECOND / 10}
+    sim.broken = {sim.times[-1]}
+    await sim.create(overlap_policy="IN_ORDER", latest_only=False, **order, **skips)
+    await sim.team.pause_job(JOB, hold=False)
+    await sim.after(sim.times[-2])
+    await sim.team.resume_job(JOB)
+    await sim.after(sim.times[-1])
+
+
+def test_a_run_that_is_hidden_before_its_turn_in_a_repair_keeps_its_key(monkeypatch):
+    monkeypatch.setattr(repairs, "AT_ONCE", 2)
+
+    async def story(sim):
+        await fail_behind_skipped_times(sim)
+        sim.broken = set()
+        await sim.team.pause_job(JOB)
+        await sim.team.repair_undone(JOB)
+        await sim.lose_grant()
+        await sim.team.resume_job(JOB)
+        await sim.settle()
+        failed, *repaired = sim.calls
+        assert [time for _, time, _ in repaired] == sim.times[:-1]
+        assert [row.kind for row in await sim.admin.list_undone(JOB)] == ["failed"]
+        _, calls = await sim.repair(sim.admin, has_period=False)
+        assert calls == [failed]
+
+    Site().tell(story)
+
+
 @pytest.mark.parametrize("has_period", [False, True])
 def test_a_hidden_run_of_an_ordered_job_keeps_its_key_behind_skipped_times(has_period):
     async def story(sim):
-        order = {"concurrency_key": "line-{{param.line}}", "params": [Param("line", default="a")]}
-        skips = {"misfire_policy": "SKIP", "misfire_grace": SECOND / 10}
-        sim.broken = {sim.times[-1]}
-        await sim.create(overlap_policy="IN_ORDER", latest_only=False, **order, **skips)
-        await sim.team.pause_job(JOB, hold=False)
-        await sim.after(sim.times[-2])
-        await sim.team.resume_job(JOB)
-        await sim.after(sim.times[-1])
+        await fail_behind_skipped_times(sim)
         await sim.lose_grant()
         for _ in range(2):
             await sim.repair(sim.admin, has_period=has_period)

@@ -444,10 +444,10 @@ class JobPlanner:
         return Step(unlisted, Action.RELIST, run_count=1, warnings=warnings)
 
     def _cannot_wait_for_turn(self, row: Row, run: Run | None) -> bool:
-        """Whether a run could lose its keys as one of `work.times`.
+        """Whether a run could not be finished with its keys as one of `work.times`.
 
-        An unlisted one may be evicted before its turn. For a stored run from before an offboarding,
-        `BeginRepair` creates a new one.
+        An unlisted one may be evicted before its turn, and `BeginRepair` does not retry a stored
+        run from before an offboarding.
         """
         if row.is_unlisted:
             return True
