@@ -4,10 +4,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from tests.features.test_held_keys import set_limits
 from tests.features.test_repair import DAILY, counts, p, repaired  # noqa: F401
-from tests.support.billing import BILL, billing  # noqa: F401
+from tests.support.billing import BILL, Billing, billing  # noqa: F401
 from tests.support.pipeline import day
-from tocsin import Job, Param
+from tocsin import Job, Param, Permanent
+from tocsin.testing import Cluster
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.planning import undone_times
 from tocsin_node.service.jobs import _repair_undone
@@ -216,3 +218,31 @@ async def test_a_failure_that_leaves_the_list_after_the_plan_still_runs(billing,
     await billing.client.repair_undone(BILL, from_time=datetime(2027, 1, 1, tzinfo=UTC))
     await billing.cluster.advance("1m")
     billing.assert_charged_once([1, 2])
+
+
+async def test_a_listed_failure_that_is_evicted_after_the_plan_still_runs(monkeypatch):
+    set_limits(monkeypatch, finished_runs=10)
+    propose = _repair_undone.UndoneRepairs._propose
+
+    async def after_an_eviction(*arguments):
+        monkeypatch.setattr(_repair_undone.UndoneRepairs, "_propose", propose)
+        await billing.client.apply_job("pay/other", handler="other", every="1s")
+        await cluster.advance(15)
+        await billing.client.pause_job("pay/other")
+        assert not await billing.is_kept(1)
+        await propose(*arguments)
+
+    async def other(ctx):
+        raise Permanent("closed")
+
+    async with Cluster.embedded(now="2027-01-01T00:59:00Z") as cluster:
+        billing = Billing(cluster)
+        billing.failing.add((1, "globex"))
+        billing.worker.add_handler("other", other)
+        await billing.start(parts="fixed", latest_only=True)
+        await billing.until(1)
+        billing.heal()
+        monkeypatch.setattr(_repair_undone.UndoneRepairs, "_propose", after_an_eviction)
+        await billing.client.repair_undone(BILL, from_time=datetime(2027, 1, 1, tzinfo=UTC))
+        await cluster.advance("1m")
+        billing.assert_charged_once([1])

@@ -85,7 +85,7 @@ class JobWork:
     stuck: list[tuple[str, int]] = field(default_factory=list)
     runs: list[str] = field(default_factory=list)
     in_order: list[Place] = field(default_factory=list)  # like `runs`, and not counted in `size`
-    unlisted: set[str] = field(default_factory=set)  # those of both that have no entry
+    unlisted: set[str] = field(default_factory=set)  # those of both that may have no entry
     relisted: list[str] = field(default_factory=list)
     times: list[int] = field(default_factory=list)  # its own, which have no run to retry
     upstream: str = ""
