@@ -25,7 +25,8 @@ from tocsin_node.archive.database import Database
 from tocsin_node.archive.records import decode_job, decode_run
 from tocsin_node.config._sections import ArchiveConfig
 from tocsin_node.core import snapshot
-from tocsin_node.core.model import Job
+from tocsin_node.core.model import Job, changed
+from tocsin_node.core.rules.pipelines.handovers import without_copy
 from tocsin_node.security import node_proof
 
 SETTLES_WITHIN = 6.0
@@ -172,9 +173,12 @@ class _Archives:
             self._versions[record.name][record.version] = record
         elif record.end_time_ms is not None:
             ends = self._ends[record.name, record.create_index]
+            record = without_copy(record)  # The archive has the upstream run itself.
             first = ends.setdefault(record.end_index, record)
             if record.hand_retry_count > first.hand_retry_count:  # it ended twice in one entry
                 ends[record.end_index] = record
+            elif record.stage.followed_by and not first.stage.followed_by:
+                ends[record.end_index] = changed(first, followed_by=record.stage.followed_by)
 
     def compare(self, owners, *, results=None, restores_ms=(), allows_gaps=True):
         assert not self._unreadable, f"seed {self._sim.seed}: {self._unreadable[0]} left memory"

@@ -56,6 +56,8 @@ class Notifications(Check):
                 streak[0].extend([run] * run.was_assigned)
                 self._streaks[life, run.key] = streak
         if run.state == "FAILED":
+            if self._has_recovered_in_this_entry(life):
+                self._recover(life)
             if life not in self._failing:
                 self._first_failures[life] = self.history.index
             self._failing.add(life)
@@ -84,6 +86,13 @@ class Notifications(Check):
             if state.subscriptions:  # Without any, the cluster does not track failing jobs.
                 assert self._waits_for_work, f"{life.name} recovers without a success"
             self._recover(life)
+
+    def _has_recovered_in_this_entry(self, life):
+        """A dismissal can share its entry with the job's next failure."""
+        if life not in self._failing or self._first_failures[life] == self.history.index:
+            return False
+        state = self._state_of(life)
+        return self._waits_for_work and state.failing.get(life.name) == state.index
 
     @property
     def _waits_for_work(self):

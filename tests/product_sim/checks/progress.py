@@ -37,8 +37,12 @@ class Progress(Check):
         return False
 
     def _keeps_turn(self, run):
-        """guarantees.md: a retry that waits for a better worker keeps its job's turn."""
-        takes_turns = run.life.definition.overlap_policy != "ALLOW"
+        """guarantees.md: a retry that waits for a better worker keeps its job's turn.
+
+        At the limit on pending runs, a job's parts take turns under any policy.
+        """
+        is_full = self.history.waiting_count() >= self.sim.limits["pending_runs"]
+        takes_turns = run.life.definition.overlap_policy != "ALLOW" or (run.parent and is_full)
         return takes_turns and not run.is_running and last_attempts.avoids_all(self.sim, run)
 
     def _feeds_backlog(self, life):

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.product_sim.checks import Backfills, Triggers
+from tests.product_sim.checks import Backfills, Repairs, Triggers
 from tests.product_sim.swarm import seeds
 from tests.product_sim.swarm.on_call import Reported
 from tests.scheduler_sim.simulation import Violation
@@ -33,6 +33,13 @@ def test_seeds_of_each_kind_have_jobs_that_must_be_reported(kind):
     assert judged.total() >= 3, judged
 
 
+class StrandedRepairs(Repairs):
+    """`Backfills` needs its record of requests. A repair can wait behind a stranded run."""
+
+    def awaited(self):
+        return []
+
+
 def play_with_stranded_runs(monkeypatch, kind, seed):
     """The dispatcher overlooks the first run of each job, which no diagnosis can explain."""
     place, stranded = Placement.place, {}
@@ -44,7 +51,7 @@ def play_with_stranded_runs(monkeypatch, kind, seed):
     print("seed", seed)
     with monkeypatch.context() as patch:
         patch.setattr(Placement, "place", planted)
-        return kind(seed, [Triggers, Backfills, Reported], False).play()
+        return kind(seed, [Triggers, Backfills, StrandedRepairs, Reported], False).play()
 
 
 @pytest.mark.parametrize("kind", [seeds.Swarm, seeds.Sharded])
