@@ -24,8 +24,9 @@ from pathlib import Path
 from bench._cluster import Cluster, until
 from bench._crashing import SIGNALS
 from bench.fleet.company import source_of
-from tocsin import AsyncClient, Job, RetryPolicy, Run, RunState
+from tocsin import AsyncClient, Job, RetryPolicy, Run, RunState, Trigger
 
+JOB = "default/work"
 WORKERS = "w1", "w2"
 ATTEMPTS = 3  # the default
 LEASE_S = 3
@@ -99,20 +100,22 @@ class Trial:
     async def measure(self, kind: str, runs: int, faults: int, backoff_s: float) -> dict[str, int]:
         """Runs a backlog in which `faults` evenly spaced runs cause the fault."""
         client = self._client
-        plain, faulty = "default/plain", "default/faulty"
-        await client.apply_jobs([_job(plain, "", backoff_s), _job(faulty, kind, backoff_s)])
-        jobs = [plain] * runs
-        for number in range(1, faults + 1):
-            jobs[number * runs // (faults + 1)] = faulty
+        # Jobs take turns, so a job of their own would start the faulty runs first.
+        await client.apply_jobs([_job(backoff_s)])
+        places = {number * runs // (faults + 1) for number in range(1, faults + 1)}
+        kinds = (kind if at in places else "" for at in range(runs))
+        triggers = (Trigger(JOB, args={"fault": each}) for each in kinds)
         await client.pause_queue("default")
-        for batch in itertools.batched(jobs, BATCH, strict=False):
-            await client.trigger_many(batch)
+        names: list[str] = []
+        for batch in itertools.batched(triggers, BATCH, strict=False):
+            names += (run.name for run in await client.trigger_many(batch))
         await until("the workers are ready", self._are_ready)
         await client.resume_queue("default")
         await until("every run has ended", self._has_ended, patience_s=PATIENCE_S, every_s=0.1)
         ended = [run async for run in client.list_runs()]
         rows = map(str.split, self._calls.read_text().splitlines())
-        return _outcomes(ended, [(run, int(attempt)) for run, attempt in rows], runs)
+        calls = [(run, int(attempt)) for run, attempt in rows]
+        return _outcomes(ended, calls, runs, faulty={names[at] for at in places})
 
     async def _are_ready(self) -> bool:
         self._supervise()
@@ -136,11 +139,10 @@ class Trial:
                     scratch.signal(name, signal.SIGCONT)
 
 
-def _job(name: str, fault: str, backoff_s: float) -> Job:
+def _job(backoff_s: float) -> Job:
     return Job(
-        name=name,
+        name=JOB,
         handler="work",
-        payload=json.dumps({"fault": fault}).encode(),
         overlap_policy="ALLOW",
         lease_duration=timedelta(seconds=LEASE_S),
         retry_policy=RetryPolicy(initial_backoff=timedelta(seconds=backoff_s)),
@@ -152,12 +154,14 @@ def _is_frozen(pid: int) -> bool:
     return state == "T"
 
 
-def _outcomes(runs: Sequence[Run], calls: Sequence[tuple[str, int]], count: int) -> dict[str, int]:
+def _outcomes(
+    runs: Sequence[Run], calls: Sequence[tuple[str, int]], count: int, *, faulty: set[str]
+) -> dict[str, int]:
     """Compares the records of `count` runs with the run and attempt of each call."""
     called, by_run = set(calls), Counter(run for run, _ in calls)
     succeeded = [run for run in runs if run.state is RunState.SUCCEEDED and by_run[run.name]]
     failed = [run for run in runs if run.state is RunState.FAILED and run.attempt_count == ATTEMPTS]
-    plain = [run for run in runs if run.job.endswith("/plain")]
+    plain = [run for run in runs if run.name not in faulty]
     uncalled = Counter(
         attempt
         for run in runs
