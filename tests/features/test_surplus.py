@@ -216,7 +216,7 @@ async def test_a_started_run_of_a_fixed_delay_that_only_the_bad_deploy_had_is_he
     assert "tocsin job reconcile shop/" in output
     held = shop.tocsin("job reconcile shop/", code=1)
     assert "it has begun, but the job no longer has a fixed delay" in held
-    shop.follow(held)
+    shop.follow(held, "job ")
     assert await repair_and_finish(shop) == []
 
 

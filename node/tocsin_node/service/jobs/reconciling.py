@@ -330,7 +330,12 @@ class _JobPass:
         if not outdated.is_unwanted(objection):
             return _Finding(run, objection.reason)
         if reconciling.has_begun(run) and run.cause is not Cause.EVENT:
-            return _Finding(run, f"it has begun, but {objection.reason}")
+            obstacle = f"it has begun, but {objection.reason}"
+            if run.cause is Cause.FIXED_DELAY:
+                # It has no time by which the next request could find and remove its row.
+                dismiss = f"tocsin job dismiss {job.name} --run {run.name}"
+                obstacle += f"; a cancellation leaves it undone, so to drop it: {dismiss}"
+            return _Finding(run, obstacle)
         return _Finding(run, unwanted=objection.reason)
 
     def _objection(self, run: Run, job: Job, judge: surplus.Surplus) -> outdated.Objection | None:
