@@ -180,7 +180,7 @@ def test_doctor_names_a_subscription_without_blocked(onboard):
 def test_the_correction_that_a_job_file_is_given_works(onboard, wrong, advice, code):
     site = onboard("bookings")
     common = "handler: h\nqueue: bookings\ncron: '@daily'"
-    stored = f"job: bookings/import-payments\n{common}"
+    stored = f"job: bookings/import-payments\n{common}\nargs: {{what: payments}}"
     site.tocsin("job apply -f -", stdin=stored)
     key = wrong.partition(":")[0]
     lines = [line for line in common.splitlines() if not line.startswith(key)]

@@ -16,6 +16,7 @@ from tests.docs.reader import TIMEOUT_S, until
 from tocsin import Client
 from tocsin_node.runtime.ports import free_ports
 
+LINE_BUFFERING = "import sys\nsys.stdout.reconfigure(line_buffering=True)\n"
 KEEPS_RUNNING = re.compile(r"^tocsin dev | &$")
 VARIES = re.compile(r"manual-[\w-]+|CES?T|\d{4}-[\d-]+( [\d:,]+)?|(?<=[:#n])\d+|(?<=term )\d+")
 
@@ -104,7 +105,11 @@ class Terminals(ExitStack):
         self.environment = {k: v for k, v in os.environ.items() if not k.startswith("TOCSIN_")}
         self.environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         self.environment["no_proxy"] = "127.0.0.1"
-        self.environment["PYTHONUNBUFFERED"] = "1"  # A terminal shows each line at once.
+        # A terminal gets whole lines at once. Unbuffered, a log line could divide a printed one.
+        (start_up := folder / ".terminal").mkdir(exist_ok=True)
+        (start_up / "sitecustomize.py").write_text(LINE_BUFFERING)
+        self.environment["PYTHONPATH"] = str(start_up)
+        self.environment.pop("PYTHONUNBUFFERED", None)
         self.processes = {}  # by command
         self.outputs = {}  # each command's output file, and its size before the current block
 

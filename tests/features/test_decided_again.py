@@ -201,10 +201,13 @@ async def end_two_runs(shop, after):
 async def test_a_run_that_the_current_after_would_not_start_is_cancelled(shop, good, count):
     jobs, succeeded = await end_two_runs(shop, "shop/load:any")
     shop.stop()
-    assert "no longer follows" in shop.follow(shop.deploy("good", remind=good, **jobs))
+    output = shop.deploy("good", remind=good, **jobs)
+    assert "no longer follows" in shop.follow(output, "job reconcile")
     await shop.resume()
     assert [call.context.upstream_run for call in shop.calls] == [succeeded] * count
-    assert not list(await shop.client.list_undone("shop/remind"))
+    # Without `after`, the job would no longer follow a repair of the failed run.
+    rows = await shop.client.list_undone("shop/remind")
+    assert [row.kind for row in rows] == ([] if good else ["gap"])
 
 
 async def test_a_run_is_kept_if_another_job_has_replaced_its_upstream(shop):

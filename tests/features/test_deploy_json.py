@@ -60,7 +60,12 @@ async def test_a_resume_with_outdated_runs(shop, scope):
     await shop.cluster.advance("2m")
     shop.tocsin(scope.format("pause"))
     shop.deploy("good", a={})
-    code, result, errors = read(shop, scope.format("resume"))
+    resume = scope.format("resume")
+    if scope.startswith("namespace"):
+        code, result, errors = read(shop, resume)
+        assert (code, result, "tocsin job reconcile shop/" in errors) == (4, None, True)
+        resume += " --force"
+    code, result, errors = read(shop, resume)
     assert (code, result["name"]) == (0, scope.split()[-1])
     assert "as an earlier deploy left them" in errors
 

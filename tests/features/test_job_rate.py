@@ -214,13 +214,13 @@ async def test_a_long_backlog_that_shrinks_sends_no_alert(watched, options):
     await watched.create("push", rate="1/1m", **PER_SHOP, **options)
     await watched.send("b")
     await watched.cluster.advance(1)
-    first, *_ = await watched.send(*"a" * 150)
 
     def does(ctx):
-        if ctx.run == first.name and not ctx.snooze_count:
+        if ctx.params["shop"] == "a" and len(watched.calls["a"]) == 1:
             raise Snooze("1m")
 
     watched.does = does
+    await watched.send(*"a" * 150)
     for _ in range(20):
         await watched.cluster.advance("10m")
         await watched.send("a", "b", priority=9)

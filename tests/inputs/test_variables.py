@@ -55,7 +55,7 @@ def test_any_text_is_stored_unchanged(run, client, value):
     print(f"SEED={SEED}")
     text = 'job: a\nhandler: h\nargs:\n  whole: &v "{{var.V}}"\n  alias: *v\n'
     text += '  text: "{{var.V|text}}"\n  part: <{{var.V}}>\n'
-    text += "labels: {tocsin.intended: empty-variable}\n"
+    text += "labels: {tocsin.intended: 'empty-variable,placeholder'}\n"
     files = {"f": text, "v.json": json.dumps({"V": value}), "v.yaml": yaml.dump({"V": value})}
     for option in f"--var {shlex.quote(f'V={value}')}", "--var-file v.json", "--var-file v.yaml":
         run(f"job apply -f f {option}", files)

@@ -83,7 +83,7 @@ def test_the_dependencies_take_under_20_mb():
 def test_the_page_shows_the_code_of_the_example():
     (text,) = texts("js")
     assert text in (EXAMPLE / "service.mjs").read_text()
-    (text,) = texts("js", "javascript")
+    (text,) = (each for each in texts("js", "javascript") if "upstream" not in each)
     assert text in (EXAMPLE / "handlers.mjs").read_text()
 
 

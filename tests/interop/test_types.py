@@ -84,4 +84,4 @@ def test_a_context_declares_only_fields_of_an_assignment():
     context = (SOURCE / "types.d.ts").read_text().partition("interface Context")[2]
     declared = set(re.findall(r"(?m)^  (\w+):", context))
     fields = set(worker_pb2.Assignments.Item.DESCRIPTOR.fields_by_name)
-    assert declared - fields == {"signal", "finished", "log", "seconds", "nanos"}
+    assert declared - fields == {"signal", "finished", "log", "upstream", "seconds", "nanos"}

@@ -31,7 +31,9 @@ for module, names in {
     for name in names.split():
         delattr(module, name)
 
-import tocsin
+import django, django.conf, tocsin
+django.conf.settings.configure(INSTALLED_APPS=["tocsin.django"])  # for its models
+django.setup()
 programs = ("tocsin.__main__", "tocsin._supervisor.monitor", "tocsin.django.project")
 for module in pkgutil.walk_packages(tocsin.__path__, "tocsin."):
     if module.name not in programs:

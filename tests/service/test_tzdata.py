@@ -349,18 +349,15 @@ async def test_calendars_in_a_zone_follow_an_update_with_the_jobs_that_name_them
         at = now + timedelta(hours=5, minutes=30)
         schedule = job_pb2.Schedule(cron=f"{at.minute} {at.hour} * * *")
         made = await create(stubs, "j", schedules=[schedule], exclusions=["hour"])
-        assert made.next_fire_time.seconds > int(at.timestamp()) + 80 * 86_400, "every day is out"
+        assert not made.HasField("next_fire_time"), "every day is out"
         await restart(cluster, "n1", new)
         stubs = cluster.stubs["n1"]
         await until(lambda: cluster.servers["n1"].group.replica.state.tzdata == old.release)
-        assert (await get(stubs, "j")).next_fire_time == made.next_fire_time
+        assert not (await get(stubs, "j")).HasField("next_fire_time")
         (found,) = await plan(stubs)
         (move,) = found.moves
-        assert (move.job, move.time_zone, move.old_time) == (
-            "default/j",
-            WEST,
-            made.next_fire_time,
-        )
+        assert (move.job, move.time_zone) == ("default/j", WEST)
+        assert move.old_time.seconds > int(at.timestamp()) + 80 * 86_400
         await apply(stubs)
         assert (await get(stubs, "j")).next_fire_time.seconds == int(at.timestamp())
         await clean(stubs)
