@@ -126,6 +126,18 @@ async def test_a_repair_keeps_the_day_and_a_backfill_takes_the_new_zone(shop):
     assert await shop.days("1m") == [2]  # 05:00 on the 2nd in Tokyo
 
 
+@pytest.mark.parametrize("is_reversed", [False, True])
+async def test_a_backfill_finds_every_day_after_a_move_that_keeps_the_times(shop, is_reversed):
+    old, new = (daily(8, TOKYO), daily(23)) if is_reversed else (daily(23), daily(8, TOKYO))
+    await shop.deploy(old)
+    await shop.cluster.advance("2027-01-07T12:00:00Z")
+    await shop.deploy(new)
+    days = await shop.days()
+    shop.calls.clear()
+    await shop.client.backfill("bill", january(4, 12), shop.cluster.now, again=True)
+    assert await shop.days("1m") == days
+
+
 async def test_a_time_of_a_pause_is_repaired_and_not_repeated(shop):
     await shop.deploy(daily(9))
     await shop.cluster.advance("2027-01-05T08:00:00Z")

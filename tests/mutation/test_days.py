@@ -15,8 +15,13 @@ def _repair_after_a_move():
     days.Days(0, False).play(days.Days.repair_after_a_move)
 
 
-def test_the_fixed_story_passes_without_a_bug():
+def _again_after_a_move():
+    days.Days(0, False).play(days.Days.again_after_a_move)
+
+
+def test_the_fixed_stories_pass_without_a_bug():
     _repair_after_a_move()
+    _again_after_a_move()
 
 
 MUTATIONS = (
@@ -45,11 +50,11 @@ MUTATIONS = (
         "return False",
     ),
     Mutation(
-        "a repair takes its day from the new zone",
+        "backfill --again takes its day from the new zone",
         dates._moved,
         "time_ms, former.zone)",
         "time_ms, _day_zone(rule))",
-        noticed_by=_repair_after_a_move,
+        noticed_by=_again_after_a_move,
     ),
     Mutation(
         "a backfill does not need an input from before its job existed",

@@ -89,6 +89,18 @@ class Days(simulation.Simulation):
         self.move_to(Cron("0 5 * * *", "Asia/Tokyo"))
         self._check_days()
 
+    def again_after_a_move(self):
+        """A fixed story, in which the job keeps its times but they fall on other days."""
+        self.move_to(Cron("0 23 * * *"))
+        self.pass_time(84 * HOUR_MS)
+        self.move_to(Cron("0 8 * * *", "Asia/Tokyo"))
+        self.pass_time(HOUR_MS)
+        billed = self.days.pop(BILL)
+        self.command(f"job backfill {BILL} --from 2027-01-01T00:00Z --again --yes")
+        self.pass_time(4 * HOUR_MS)
+        again = sorted(self.days[BILL])
+        self.require(again == billed, f"Once: billed {_text(billed)}, and again {_text(again)}")
+
     def _job(self, name, **fields):
         params = [Param("day", default=self._word)]
         return Job(name=name, handler="one", queue="red", params=params, keep_runs=2, **fields)

@@ -246,9 +246,16 @@ class _Edit:
                 continue
             # The newest time stays in any case, or `job reconcile` could cancel its waiting run.
             if new_ms > self._mark_ms or day == max(decided):
-                yield self._kept(day, time_ms)
+                kept = self._kept(day, time_ms)
+                # Such a time still stands for its earlier day, which a backfill must find.
+                yield replace(kept, from_s=kept.until_s) if self._was_due(new_ms) else kept
         for day, time_ms in self._owed(decided).items():
             yield self._kept(day, time_ms)
+
+    def _was_due(self, time_ms: int) -> bool:
+        """Whether a time has passed, and the old schedule had it too."""
+        old_ms = windows.timetable(self._job).next_after(time_ms - 1)
+        return old_ms == time_ms <= self._mark_ms
 
     def _owed(self, decided: dict[date, int]) -> dict[date, int]:
         """The days whose old time is to come and whose new time has passed, and when they run."""
