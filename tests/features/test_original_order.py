@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.features.test_held_keys import set_limits
 from tests.features.test_in_order import JOB, MINUTE, PARAMS, Bank
 from tests.features.test_later import HOUR, NOW
 from tocsin import AttemptFailed, Permanent, Trigger, Worker
@@ -60,10 +61,12 @@ class Hours:
 
 @pytest.mark.parametrize("count", [19, 30])
 @pytest.mark.parametrize("by_period", [False, True])
-async def test_a_repair_runs_evicted_times_before_later_ones(bank, count, by_period):
+async def test_a_repair_runs_evicted_times_before_later_ones(bank, monkeypatch, count, by_period):
+    set_limits(monkeypatch, finished_runs=20)
     hours = Hours(bank)
     await hours.start()
     await bank.c.advance(count * HOUR + MINUTE)
+    assert len(await bank.c.runs(JOB)) == min(count, 20)
     hours.is_down = False
     if by_period:
         await bank.client.repair_undone(JOB, from_time=NOW)

@@ -78,6 +78,7 @@ async def test_many_runs_are_given_out_in_their_order() -> None:
         taken = await worker.take_runs(AHEAD_MAX + 1)
         priorities = [node.state.template_of(node.run(name)).priority for name in taken]
         assert priorities == sorted(priorities, reverse=True)
+        assert not any(is_granted_ahead(node.run(name)) for name in taken)
 
 
 @virtual

@@ -144,7 +144,7 @@ MUTATIONS = (
         noticed_by=test_ahead.test_no_run_is_given_out_past_one_that_is_ready,
     ),
     Mutation(
-        "a herd is given out in the order of its names",
+        "a herd is given out in the entry that creates it",
         Dispatcher._may_grant_ahead,
         "> AHEAD_MAX",
         "> 1_000_000",

@@ -118,11 +118,12 @@ def hold_at_failures(sim):
 def repair_times(sim):
     backlog, count = sim.backlog, sim.rng.choice((19, 25))
     backlog.failing, backlog.failed_count = {"all"}, 0
-    _define(sim, TICK, every="2s", keep_runs=20, max_runs=count)
+    _define(sim, TICK, every="2s", overlap="in_order", hold_key=False, max_runs=count)
     sim.run_until(lambda: backlog.failed_count == count, DONE_WITHIN)
     sim.run_for(1)
     backlog.failing = set()
     times = sorted(row.from_time for row in sim.client.list_undone(TICK))
+    assert len(times) == count, times
     sim.client.repair_undone(TICK)
     _require(sim, {TICK: times})
 

@@ -37,6 +37,8 @@ class Simulation(simulation.Simulation):
         self.has_low_quota = rng.choice((False, False, True)) and episode is None
         self._episode = episode
         limits = {"pending_runs": 30 if self.has_low_quota else 10_000, "runs_per_job": 1_000}
+        if episode is backlogs.repair_times:
+            limits["finished_runs"] = 20  # A job's own `keep_runs` evicts no listed run.
         self.config = site.config(limits)
         self.slots = rng.choice((1, 2, 4, 8, 8))
         self.accounts = ACCOUNTS[: rng.randint(1, 3)]
