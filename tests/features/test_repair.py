@@ -215,7 +215,7 @@ async def test_it_says_that_a_job_is_held_or_paused(p):
     p.broken.clear()
     _, after = await repaired(p, "a", day(1))
     assert (counts(after), after.in_progress) == ({"a": {"wait": 1, "refuse": 1}}, False)
-    assert "is held" in after.steps[1].reason
+    assert "is paused; to resume it: tocsin job resume default/a" in after.steps[1].reason
     await p.job("b", DAILY)
     await p.client.pause_job("b", hold=False)
     await p.to("03 12:00")

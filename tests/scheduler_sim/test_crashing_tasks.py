@@ -135,8 +135,13 @@ def test_older_runs_do_not_take_such_a_run_along():
     def script(sim):
         call(sim, sim.client.create_job(job("b", queue="grey")))  # No worker serves it.
         older = burst(sim, "b", 3)
-        (name,) = lose_leases(sim, 1, times=2)
-        call(sim, sim.client.apply_job(job("b")))
+        (name,) = lose_leases(sim, 1, times=1)
+        # Each kind of retry waits apart, so the older runs must be on their last attempts too.
+        call(sim, sim.client.apply_job(job("b", attempts=2)))
+        worker = WorkerProcess(sim, ("green",), slots=4)
+        assert sim.run_until(lambda: len(sim.history.starts) == 1 + 4)
+        with mock.patch.object(worker, "_replace"):
+            worker.kill(silent=False)
         sim.run_for(5)
         started = start_times(sim, 1)
         WorkerProcess(sim, ("green",), slots=200)
